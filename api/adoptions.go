@@ -80,26 +80,27 @@ type exports struct {
 
 // Snapshot checks twice, because an adoption can begin or end while the snapshot waits for its turn, or is read.
 func (e exports) Snapshot(ctx context.Context, o backup.Options, use func(*backup.Snapshot) error) error {
-	if err := e.check(ctx, &o); err != nil {
+	prefix := o.Scope.Prefix
+	if o.Tenant != nil {
+		prefix = string(o.Tenant.Prefix)
+	}
+	if prefix == "" {
+		return e.Backup.Snapshot(ctx, o, use)
+	}
+	export := e.svc.adoptions.Export(prefix, o.AllowStale)
+	if err := e.check(ctx, export); err != nil {
 		return err
 	}
 	return e.Backup.Snapshot(ctx, o, func(snap *backup.Snapshot) error {
-		if err := e.check(ctx, &o); err != nil {
+		if err := e.check(ctx, export); err != nil {
 			return err
 		}
 		return use(snap)
 	})
 }
 
-func (e exports) check(ctx context.Context, o *backup.Options) error {
-	prefix := o.Scope.Prefix
-	if o.Tenant != nil {
-		prefix = string(o.Tenant.Prefix)
-	}
-	if prefix == "" {
-		return nil
-	}
+func (e exports) check(ctx context.Context, export *gate.Export) error {
 	ctx, cancel := context.WithTimeout(ctx, e.svc.timeout)
 	defer cancel()
-	return e.svc.adoptions.AdmitExport(ctx, prefix, o.AllowStale)
+	return export.Check(ctx)
 }

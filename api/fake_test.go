@@ -82,8 +82,8 @@ func (n *fakeNode) newDeps(t testing.TB) Deps {
 	log := openAuditLog(audit.Config{Level: audit.Off, FS: vfs.NewMem(), Dir: "audit"})
 	n.parts = []io.Closer{leases, log}
 	adoptions := gate.New(gate.Deps{
-		Fetch:     func(context.Context) (map[string][]byte, error) { return nil, nil },
-		Connected: func() int { return 1 }, Changed: func() {},
+		Fetch:         func(context.Context) (map[string][]byte, error) { return nil, nil },
+		ReachesQuorum: func() bool { return true }, Save: func([]byte) {}, Changed: func() {},
 	})
 	adoptions.Update(nil, time.Now())
 	memory := budget.New(0)

@@ -88,6 +88,7 @@ func (a *Agent) runReports(ctx context.Context) {
 		cancel()
 		if err != nil {
 			a.log.Debug("failed to send a report to the placement leader", zap.Error(err))
+			a.deps.Adoptions.CheckQuorum()
 			round = -1
 			continue
 		}

@@ -9,14 +9,22 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
 )
 
-func (f *frontend) openAdoptions() {
+// savedAdoptions is a node-local value with the gate's last settings.
+const savedAdoptions = "adoptions"
+
+func (f *frontend) openAdoptions() error {
 	n := f.n
+	saved, _, err := n.data.GetNodeValue(savedAdoptions)
+	if err != nil {
+		return err
+	}
 	f.adoptions = gate.New(gate.Deps{
-		Fetch: n.client.SettingsUnder(gate.ClosedSetting), Connected: n.connectedNodes, Changed: f.hub.PermissionsChanged,
+		Fetch: n.client.SettingsUnder(gate.ClosedSetting), ReachesQuorum: n.reachesQuorum, Changed: f.hub.PermissionsChanged,
+		Save: n.saveAdoptions, Saved: saved,
 	})
 	f.fences = adoptions.NewFences(n.id.Node, n.net, f.adoptions, func(ctx context.Context) error {
 		if _, err := n.peers.Refresh(ctx); err != nil {
@@ -32,6 +40,13 @@ func (f *frontend) openAdoptions() {
 		Now: n.wall.Now, Board: &n.problems,
 	}
 	n.cfg.Registerer.MustRegister(f.standbys)
+	return nil
+}
+
+func (n *Node) saveAdoptions(value []byte) {
+	if err := n.data.SetNodeValue(savedAdoptions, value); err != nil {
+		n.log.Warn("failed to save the prefixes that are being adopted", zap.Error(err))
+	}
 }
 
 // confirmFence waits until all nodes enforce a stored setting, if that is a gate.Fence.
@@ -46,15 +61,15 @@ func (f *frontend) confirmFence(ctx context.Context, name string, value []byte) 
 	return f.fences.Confirm(ctx, nodes, f.n.agent.InForce(catalog.FeatureMemberList))
 }
 
-// connectedNodes counts this node and the members that it hears from.
-func (n *Node) connectedNodes() int {
-	count := 1
-	for _, m := range n.peers.known() {
-		if m.ID != n.id.Node && m.State != pontoonpb.NodeState_NODE_GONE && n.net.Alive(m.ID) {
-			count++
+// reachesQuorum reports whether this node and those that it hears from are a majority of the placement voters.
+func (n *Node) reachesQuorum() bool {
+	voters, reached := n.peers.voters(), 0
+	for _, id := range voters {
+		if id == n.id.Node || n.net.Alive(id) {
+			reached++
 		}
 	}
-	return count
+	return reached > len(voters)/2
 }
 
 // awaitWatchPermissions precedes the sending of events. A node that reconnects may get those of a copy before it learns

@@ -228,7 +228,9 @@ func (f *frontend) newServices() (*api.Services, error) {
 		},
 	})
 	n.net.Handle(transport.MethodWriteLimits, disks.Handle)
-	f.openAdoptions()
+	if err := f.openAdoptions(); err != nil {
+		return nil, err
+	}
 	n.problems.Watch(func() []problem.Problem { return tenantProblems(n) })
 	return api.New(api.Config{
 		ClusterID: n.id.ClusterID, Node: n.id.Node,

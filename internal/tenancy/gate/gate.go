@@ -31,11 +31,11 @@ const (
 type Gate struct {
 	deps    Deps
 	created time.Time
-	closed  atomic.Pointer[closures] // nil until the first fetch; replaced only if the settings change
+	closed  atomic.Pointer[closures] // replaced only if the settings change
 	// expires is how long after created the settings stop being recent enough for reads.
 	expires atomic.Int64
-	// failedWith is the number of connected nodes with which a fetch is known to fail, or 0.
-	failedWith atomic.Int64
+	// patientUntil is how long after created CatchUp stops waiting for a quorum that is connected, or 0.
+	patientUntil atomic.Int64
 
 	fetching chan struct{} // a semaphore: rejected clients must not flood the placement leader
 	fetches  atomic.Uint64 // how many have begun
@@ -50,8 +50,11 @@ type Gate struct {
 type Deps struct {
 	// Fetch reads the cluster's settings linearizably.
 	Fetch func(context.Context) (map[string][]byte, error)
-	// Connected counts the nodes that this one reaches, including itself.
-	Connected func() int
+	// ReachesQuorum reports whether this node hears from a majority of the placement voters.
+	ReachesQuorum func() bool
+	// Save stores a value on this node, and Saved is the last one of an earlier process, if any.
+	Save  func([]byte)
+	Saved []byte
 	// Changed is called when the closed spans have changed. It must end or hold the watches that Reads rejects.
 	Changed func()
 }
@@ -60,6 +63,9 @@ type Deps struct {
 type closures struct {
 	settings map[string][]byte
 	all      []closure
+	// inherited settings are those of an earlier process. They hide a copy while the node has no quorum, but admit no write.
+	inherited bool
+	next      atomic.Pointer[closures] // which have replaced these
 }
 
 type closure struct {
@@ -84,7 +90,11 @@ func (c *closure) covers(request any) bool {
 
 // New returns a gate that has yet to learn the settings.
 func New(deps Deps) *Gate {
-	return &Gate{deps: deps, created: time.Now(), fetching: make(chan struct{}, 1)}
+	var settings map[string][]byte
+	_ = json.Unmarshal(deps.Saved, &settings) // empty until the first adoption
+	g := &Gate{deps: deps, created: time.Now(), fetching: make(chan struct{}, 1)}
+	g.closed.Store(&closures{settings: settings, all: parse(settings), inherited: true})
+	return g
 }
 
 // Update takes the settings from the reply to a report that was sent at a time. A deposed leader may have sent them, so
@@ -155,22 +165,28 @@ func (g *Gate) fetch(ctx context.Context) error {
 func (g *Gate) replace(settings map[string][]byte, asOf time.Time) {
 	settings = maps.Clone(settings)
 	maps.DeleteFunc(settings, func(_ string, value []byte) bool { return len(value) == 0 })
-	if known := g.closed.Load(); known == nil || !maps.EqualFunc(settings, known.settings, bytes.Equal) {
-		g.closed.Store(&closures{settings: settings, all: parse(settings)})
+	known := g.closed.Load()
+	changed := !maps.EqualFunc(settings, known.settings, bytes.Equal)
+	if changed || known.inherited {
+		next := &closures{settings: settings, all: parse(settings)}
+		known.next.Store(next)
+		g.closed.Store(next)
 		g.deps.Changed()
 	}
+	if changed {
+		value, _ := json.Marshal(settings) // plain data
+		g.deps.Save(value)
+	}
 	g.asOf = asOf
-	g.failedWith.Store(0)
+	g.patientUntil.Store(0)
 	g.expires.Store(int64(asOf.Sub(g.created) + RecentFor))
 }
 
 func (g *Gate) known() []closure {
-	if g != nil {
-		if closed := g.closed.Load(); closed != nil {
-			return closed.all
-		}
+	if g == nil {
+		return nil
 	}
-	return nil
+	return g.closed.Load().all
 }
 
 // Adopting reports whether this cluster is known to be the destination of an adoption that is not cut.
@@ -199,8 +215,8 @@ func (g *Gate) AdmitNow(request any) bool {
 		return false
 	}
 	closed := g.closed.Load()
-	if closed == nil {
-		return !writes(request, Span{})
+	if closed.inherited && writes(request, Span{}) {
+		return false
 	}
 	return checkWrites(closed.all, request) == nil && !slices.ContainsFunc(closed.all, func(c closure) bool { return c.hides(request, Tenant) })
 }

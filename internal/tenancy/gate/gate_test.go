@@ -11,8 +11,8 @@ import (
 
 func gateOf(settings map[string][]byte) *Gate {
 	return New(Deps{
-		Fetch:     func(context.Context) (map[string][]byte, error) { return settings, nil },
-		Connected: func() int { return 1 }, Changed: func() {},
+		Fetch:         func(context.Context) (map[string][]byte, error) { return settings, nil },
+		ReachesQuorum: func() bool { return true }, Save: func([]byte) {}, Changed: func() {},
 	})
 }
 

@@ -39,16 +39,44 @@ func (c *closure) unfinished(prefix string) error {
 		"finish that, or run `pontoon adopt abort %s`", prefix, c.adoption())
 }
 
-// AdmitExport returns an error if an adoption that is not cut has keys with a prefix. A stale export needs no quorum.
-func (g *Gate) AdmitExport(ctx context.Context, prefix string, stale bool) error {
-	if stale {
-		g.tryRefresh(ctx)
-	} else if err := g.Refresh(ctx); err != nil {
+// Export checks an export of a prefix, which may wait and be read for longer than an adoption lasts.
+type Export struct {
+	gate   *Gate
+	prefix string
+	stale  bool
+	seen   *closures // by the last Check
+}
+
+// Export returns the check of one export. A stale one needs no quorum.
+func (g *Gate) Export(prefix string, stale bool) *Export {
+	return &Export{gate: g, prefix: prefix, stale: stale}
+}
+
+// Check returns an error if an adoption that is not cut has keys with the prefix, or had some since the last call.
+func (e *Export) Check(ctx context.Context) error {
+	if e.stale {
+		e.gate.tryRefresh(ctx)
+	} else if err := e.gate.Refresh(ctx); err != nil {
 		return err
 	}
-	for _, c := range g.known() {
+	current := e.gate.closed.Load()
+	if c := current.adoptionOf(e.prefix); c != nil {
+		return c.unfinished(e.prefix)
+	}
+	for past := e.seen; past != nil; past = past.next.Load() {
+		if past.adoptionOf(e.prefix) != nil {
+			return status.Errorf(codes.FailedPrecondition, "pontoon: keys under %q were being adopted during the export: repeat it", e.prefix)
+		}
+	}
+	e.seen = current
+	return nil
+}
+
+// adoptionOf returns an adoption that has keys with a prefix, or nil.
+func (cs *closures) adoptionOf(prefix string) *closure {
+	for _, c := range cs.all {
 		if !c.moved && slices.ContainsFunc(c.Spans, Prefix(prefix).Overlaps) {
-			return c.unfinished(prefix)
+			return &c
 		}
 	}
 	return nil

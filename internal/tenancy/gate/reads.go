@@ -17,8 +17,10 @@ import (
 const (
 	// RecentFor is two intervals between reports, so that reads do not fetch in a healthy cluster.
 	RecentFor = 4 * time.Second
-	// staleWait is how long a request that needs no quorum waits for the settings.
+	// staleWait limits one fetch for a request that needs no quorum.
 	staleWait = time.Second
+	// catchUpMax allows for finding the placement leader, or electing one.
+	catchUpMax = 5 * time.Second
 	// adopterHeader marks the adopter's reads.
 	adopterHeader = "pontoon-adopter"
 )
@@ -48,23 +50,40 @@ func RootReader(ctx context.Context) Reader {
 
 func (g *Gate) recent() bool { return int64(time.Since(g.created)) < g.expires.Load() }
 
-// CatchUp precedes a read that needs no quorum. It tries to fetch settings that are not recent, and does not try again
-// until more nodes are connected: only those can bring a copy that this node has not heard of.
+// CatchUp precedes a read that needs no quorum, and must not make it fail. It fetches settings that are not recent, because
+// a node that reconnects may get a copy before it hears of the adoption. It waits only while a quorum is connected, and for
+// at most half of the request's time. All calls share catchUpMax, since connected voters may still be unable to respond.
 func (g *Gate) CatchUp(ctx context.Context) {
-	if g == nil || g.recent() {
+	if g == nil || g.recent() || !g.CheckQuorum() {
 		return
 	}
-	connected := int64(g.deps.Connected())
-	if connected > g.failedWith.Load() && g.tryRefresh(ctx) || ctx.Err() != nil {
-		return
+	now := time.Since(g.created)
+	g.patientUntil.CompareAndSwap(0, int64(now+catchUpMax))
+	wait := time.Duration(g.patientUntil.Load()) - now
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline)/2)
 	}
-	g.failedWith.Store(connected)
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	for ctx.Err() == nil && !g.recent() && g.CheckQuorum() {
+		g.tryRefresh(ctx)
+	}
 }
 
-func (g *Gate) tryRefresh(ctx context.Context) (ok bool) {
+// CheckQuorum reports whether a quorum is connected. If not, CatchUp will wait again once it is. Call it after a failed
+// report, so that an outage is noticed without any reads.
+func (g *Gate) CheckQuorum() bool {
+	if g == nil || g.deps.ReachesQuorum() {
+		return true
+	}
+	g.patientUntil.Store(0)
+	return false
+}
+
+func (g *Gate) tryRefresh(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, staleWait)
 	defer cancel()
-	return g.Refresh(ctx) == nil
+	_ = g.Refresh(ctx) // the known settings stand in
 }
 
 // Reads is what a client may read. Equal values permit the same.

@@ -7,8 +7,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // adopted closes the prefix b/, without b/e/.
@@ -66,42 +69,119 @@ func TestLeftoverPartialSettingClosesNothing(t *testing.T) {
 	}
 }
 
-// A node is cut off while the prefix is closed.
+// cluster is the surroundings of one node's gate.
+type cluster struct {
+	settings map[string][]byte
+	cutOff   bool
+	leaderAt time.Time // fetches wait until then
+	saved    []byte
+}
+
+func (c *cluster) start() *Gate {
+	return New(Deps{
+		Fetch: c.fetch, ReachesQuorum: func() bool { return !c.cutOff }, Changed: func() {},
+		Save: func(value []byte) { c.saved = value }, Saved: c.saved,
+	})
+}
+
+func (c *cluster) fetch(ctx context.Context) (map[string][]byte, error) {
+	if c.cutOff {
+		<-ctx.Done()
+	}
+	clock.Sleep(ctx, time.Until(c.leaderAt))
+	return c.settings, ctx.Err()
+}
+
+// timedGet reads a key that adopted closes.
+func timedGet(g *Gate, serializable bool, timeout time.Duration) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	began := time.Now()
+	err := g.Admit(ctx, &pb.RangeRequest{Key: []byte("b/1"), Serializable: serializable}, User)
+	return time.Since(began), err
+}
+
+func isHidden(err error) bool { return status.Code(err) == codes.FailedPrecondition }
+
+// A node is cut off while the prefix is closed, and is slow to find the leader when it reconnects.
 func TestReadsNeedRecentSettings(t *testing.T) {
 	for _, serializable := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			var settings map[string][]byte
-			connected := 3
-			g := New(Deps{Connected: func() int { return connected }, Changed: func() {}, Fetch: func(ctx context.Context) (map[string][]byte, error) {
-				if connected == 1 {
-					<-ctx.Done()
-				}
-				return settings, ctx.Err()
-			}})
-			get := &pb.RangeRequest{Key: []byte("b/1"), Serializable: serializable}
-			admit := func() error {
-				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-				defer cancel()
-				return g.Admit(ctx, get, User)
-			}
+			c := &cluster{}
+			g := c.start()
 			for range 5 {
 				g.Update(nil, time.Now())
 				time.Sleep(RecentFor / 2)
-				if !g.AdmitNow(get) {
+				if !g.AdmitNow(&pb.RangeRequest{Key: []byte("b/1")}) {
 					t.Fatal("a node that reports regularly has to fetch")
 				}
 			}
-			connected, settings = 1, adopted()
+			c.cutOff, c.settings = true, adopted()
 			time.Sleep(RecentFor / 2)
-			if err := admit(); g.AdmitNow(get) || (err == nil) != serializable {
-				t.Errorf("without a quorum, %v gets %v", get, err)
+			if took, err := timedGet(g, serializable, time.Minute); (err == nil) != serializable || serializable && took > 0 {
+				t.Errorf("serializable: %t: without a quorum, a read gets %v after %v", serializable, err, took)
 			}
-			if began := time.Now(); serializable && (admit() != nil || time.Since(began) > 0) {
-				t.Error("each serializable read waits for the quorum")
+			c.cutOff, c.leaderAt = false, time.Now().Add(3*staleWait)
+			if _, err := timedGet(g, serializable, time.Minute); !isHidden(err) {
+				t.Errorf("serializable: %t: after reconnecting, a read gets %v", serializable, err)
 			}
-			connected = 3
-			if admit() == nil {
-				t.Errorf("%v is served after reconnecting", get)
+		})
+	}
+}
+
+func TestSerializableReadsOutlastStalledQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &cluster{leaderAt: time.Now().Add(time.Hour)}
+		g := c.start()
+		var total time.Duration
+		for _, timeout := range []time.Duration{time.Millisecond, time.Second, time.Minute, time.Minute} {
+			took, err := timedGet(g, true, timeout)
+			if total += took; err != nil || total > catchUpMax {
+				t.Fatalf("got %v after %v in all", err, total)
+			}
+		}
+		c.cutOff = true
+		g.CheckQuorum()
+		*c = cluster{settings: adopted()}
+		if _, err := timedGet(g, true, time.Minute); !isHidden(err) {
+			t.Errorf("after a later outage, a read gets %v", err)
+		}
+	})
+}
+
+func TestRestartWithoutQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &cluster{}
+		for _, settings := range []map[string][]byte{adopted(), nil} {
+			c.cutOff, c.settings = false, settings
+			c.start().Update(nil, time.Now())
+			c.cutOff = true
+			g := c.start()
+			if _, err := timedGet(g, true, time.Minute); isHidden(err) != (settings != nil) {
+				t.Errorf("with the settings %s, a read gets %v", settings, err)
+			}
+			if g.AdmitNow(&pb.PutRequest{Key: []byte("other")}) {
+				t.Error("the settings of an earlier process admit a write")
+			}
+		}
+	})
+}
+
+func TestExportSeesAdoptionThatHasEnded(t *testing.T) {
+	for prefix, overlaps := range map[string]bool{"b/": true, "c/": false} {
+		synctest.Test(t, func(t *testing.T) {
+			c := &cluster{}
+			g := c.start()
+			export := g.Export(prefix, false)
+			if err := export.Check(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			g.Update([]*pontoonpb.SettingRecord{{Name: ClosedSetting + "x", Value: adopted()[ClosedSetting+"x"]}}, time.Now())
+			if err := export.Check(t.Context()); isHidden(err) != overlaps {
+				t.Errorf("the export of %s gets %v", prefix, err)
+			}
+			if err := g.Export(prefix, false).Check(t.Context()); err != nil {
+				t.Errorf("a later export of %s gets %v", prefix, err)
 			}
 		})
 	}
