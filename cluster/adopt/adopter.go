@@ -204,6 +204,9 @@ func (s *session) resume(ctx context.Context) error {
 			return fmt.Errorf("%w, with cut --force; start --recopy overwrites it", err)
 		}
 	}
+	if err := s.resumeHiding(ctx); err != nil {
+		return err
+	}
 	if err := s.connect(ctx); err != nil {
 		return err
 	}
@@ -234,13 +237,8 @@ func (s *session) resume(ctx context.Context) error {
 
 // resumeCopy finishes what an earlier session has left undone, unless the copy has to stay as it is.
 func (s *session) resumeCopy(ctx context.Context) error {
-	if !s.rec.Partial() {
-		if err := s.reveal(ctx); err != nil {
-			return err
-		}
-	}
-	if s.adopter.AcceptDeletions {
-		s.rec.Unexplained = ""
+	if s.adopter.AcceptDeletions && s.rec.Unexplained != "" {
+		s.rec.Diverged, s.rec.Unexplained = "", ""
 	}
 	if err := s.rec.checkHistory(); err != nil {
 		return err

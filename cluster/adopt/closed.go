@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 // ClosedSetting returns the setting that keeps other writers out of the prefix. The value is nil unless the prefix
@@ -19,6 +20,22 @@ func (r *Record) ClosedSetting() (name string, value []byte) {
 		value = encode(r.targets())
 	}
 	return gate.ClosedSetting + r.Name, value
+}
+
+// CheckSourceRecord takes a key under RecordPrefix of a snapshot file. It returns an error if the adoption would take keys
+// from a copy that was not cut when the file was saved, and so may be partial.
+func (s *Spec) CheckSourceRecord(kv *mvccpb.KeyValue) error {
+	r, err := DecodeRecord(kv)
+	if unfinished := err == nil && !r.Raised.IsZero() && !r.Phase.IsCut(); !unfinished {
+		return nil
+	}
+	for _, span := range r.targets() {
+		if slices.ContainsFunc(s.spansUnder(s.Prefix), span.Overlaps) {
+			return fmt.Errorf("its adoption %s was not cut, so the keys under %q may be incomplete: use a snapshot from after the cut, "+
+				"leave them out with --prefix or --exclude, or restore the whole cluster and cut it there", r.Name, r.As)
+		}
+	}
+	return nil
 }
 
 // exposed reports whether the prefix accepts writes before its cut, as after a restore by 0.4.0. An operator can also
@@ -100,7 +117,7 @@ func (s *session) closePrefix(ctx context.Context) error {
 }
 
 func (s *session) openPrefix(ctx context.Context) error {
-	if err := s.setWithToken(ctx, gate.ClosedSetting, nil); err != nil || !s.rec.Hidden {
+	if err := s.setWithToken(ctx, gate.ClosedSetting, nil); err != nil {
 		return err
 	}
 	return s.setWithToken(ctx, gate.PartialSetting, nil)

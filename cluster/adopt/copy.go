@@ -66,6 +66,9 @@ func (s *session) tryStep(ctx context.Context) (err error) {
 	}
 	if s.rec.Error = ""; s.rec.Phase != Copying && !s.rec.Partial() {
 		s.rec.CaughtUp = began
+		if err := s.reveal(ctx); err != nil {
+			return err
+		}
 	}
 	if s.rec.Phase != before.Phase || s.rec.Previous != before.Previous || time.Since(s.rec.Updated) >= heartbeat {
 		if err := s.commit(ctx); err != nil {
@@ -80,6 +83,9 @@ func (s *session) tryStep(ctx context.Context) (err error) {
 func (s *session) beginCopy(ctx context.Context, why string, trusted int64) error {
 	s.rec.Phase, s.rec.Problem, s.rec.Compared = Copying, why, Point{}
 	s.rec.Trusted = trusted
+	if trusted == 0 {
+		s.rec.Reordering, s.rec.Rewriting = false, false
+	}
 	s.rewind()
 	s.events.close()
 	s.audit.close()
@@ -92,7 +98,7 @@ func (s *session) rewind() {
 	s.scan = position{}
 	s.queue.clear()
 	s.recheck = nil
-	s.settled = max(s.rec.Trusted, s.rec.Replayed)
+	s.settled = s.rec.settled()
 }
 
 // overwrite starts a copy that trusts no key of the destination.
@@ -200,6 +206,7 @@ func (s *session) apply(ctx context.Context, changes []change) error {
 		s.rec.Whole.Destination = max(s.revision, s.lastStep)
 	}
 	s.rec.Ahead = max(s.rec.Ahead, s.events.revision)
+	s.rec.Rewriting = s.rec.Reordering
 	return s.replay(ctx, changes)
 }
 
@@ -239,12 +246,16 @@ func (s *session) copy(ctx context.Context, p *page) error {
 	}
 	var changes []change
 	var wrong *mvccpb.KeyValue // lacks a settled change; writing that now would rank it last
+	present := s.settled       // the copy has the changes up to this revision, in any order
+	if !s.rec.Rewriting {
+		present = max(present, s.rec.Trusted)
+	}
 	keep := func(want, have *mvccpb.KeyValue) bool {
 		s.recheck.count(want, have, s.rec.Trusted)
 		switch {
 		case want == nil:
 			changes = append(changes, deletionOf(have.Key, s.events.revision))
-		case have == nil && want.CreateRevision <= s.settled, want.ModRevision <= s.settled && !same(want, have):
+		case have == nil && want.CreateRevision <= present, want.ModRevision <= present && !same(want, have):
 			wrong = want
 		case !same(want, have) || want.ModRevision > s.settled && s.rec.ordered(want):
 			changes = append(changes, s.rec.changesAfter(want, s.settled)...)
@@ -290,6 +301,8 @@ func (s *session) drainQueue(ctx context.Context) error {
 		return err
 	}
 	s.rec.Ahead, s.rec.Replayed = s.events.revision, 0
+	s.rec.InOrder = s.rec.InOrder || s.rec.Reordering
+	s.rec.Reordering, s.rec.Rewriting = false, false
 	s.beginComparison()
 	s.checkpoint()
 	return s.reveal(ctx)

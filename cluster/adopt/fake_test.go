@@ -275,6 +275,11 @@ func (f *fake) serve(req any) (proto.Message, error) {
 		for name, value := range f.closed {
 			resp.Settings = append(resp.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})
 		}
+		for name, set := range f.partial {
+			if set {
+				resp.Settings = append(resp.Settings, &pontoonpb.SettingRecord{Name: name, Value: []byte(gate.PartialValue)})
+			}
+		}
 		return resp, nil
 	case *pb.CompactionRequest:
 		f.floor = max(f.floor, r.Revision)

@@ -32,7 +32,7 @@ func (r *Record) Trouble(now time.Time) (text, remedy string) {
 		return "", ""
 	case strings.HasPrefix(r.Error, r.exposedText()): // start and abort would refuse
 		return r.exposedText(), r.exposedRemedy()
-	case r.Diverged != "" || r.Unexplained != "":
+	case r.Diverged != "":
 		return r.stopReason()
 	case follows && lag > behindAfter:
 		text = fmt.Sprintf("the copy is %v behind its source", lag.Round(time.Second))

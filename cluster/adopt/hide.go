@@ -26,15 +26,37 @@ func (s *session) hide(ctx context.Context) error {
 	if s.hidden {
 		return nil
 	}
-	s.rec.Hidden = true
-	if err := s.commit(ctx); err != nil {
-		return err
-	}
-	if err := s.setWithToken(ctx, gate.PartialSetting, []byte(gate.PartialValue)); err != nil {
+	if err := s.markPartial(ctx); err != nil {
 		return err
 	}
 	s.hidden = clock.Sleep(ctx, closeDelay)
 	return ctx.Err()
+}
+
+func (s *session) markPartial(ctx context.Context) error {
+	s.rec.Hidden = true
+	if err := s.commit(ctx); err != nil {
+		return err
+	}
+	return s.setWithToken(ctx, gate.PartialSetting, []byte(gate.PartialValue))
+}
+
+// resumeHiding makes the setting match the copy that an earlier session has left. It does not need the source, without
+// which a torn copy stays torn.
+func (s *session) resumeHiding(ctx context.Context) error {
+	switch {
+	case s.rec.Whole.Source == 0: // its first write has hidden it
+		return nil
+	case s.rec.Partial():
+		return s.markPartial(ctx)
+	}
+	// 0.8.0 drops Hidden, and leaves the setting.
+	stored, err := s.dst.hasSetting(ctx, gate.PartialSetting+s.rec.Name, []byte(gate.PartialValue))
+	if err != nil {
+		return err
+	}
+	s.rec.Hidden = s.rec.Hidden || stored
+	return s.reveal(ctx)
 }
 
 // reveal lets root read the copy. The first commit stores that it is whole, and gives the request a newer token than

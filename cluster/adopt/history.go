@@ -137,6 +137,7 @@ func (s *session) checkSource(ctx context.Context, h *pb.ResponseHeader) error {
 // diverged stops the adoption until the operator has chosen between the two histories.
 func (s *session) diverged(ctx context.Context, format string, args ...any) error {
 	s.rec.Diverged, s.rec.Compared = fmt.Sprintf(format, args...), Point{}
+	s.rec.Unexplained = ""
 	return cmp.Or(s.commit(ctx), s.rec.checkHistory())
 }
 
@@ -148,7 +149,7 @@ func (r *Record) checkHistory() error {
 	switch {
 	case text == "":
 		return nil
-	case r.Diverged != "":
+	case r.Unexplained == "":
 		return fmt.Errorf("%w: %s; %s", errDiverged, r.Diverged, remedy)
 	}
 	return fmt.Errorf("%s: %s", text, remedy)
@@ -161,28 +162,40 @@ func (r *Record) stopReason() (text, remedy string) {
 		force = "shut the source down and " + force
 	}
 	switch {
-	case r.Diverged != "":
-		return fmt.Sprintf("%v: %s", errDiverged, r.Diverged), fmt.Sprintf("overwrite the copy with pontoon adopt start %s --recopy, or %s", r.Name, force)
 	case r.Unexplained != "":
 		return r.Unexplained, fmt.Sprintf("delete them with pontoon adopt start %s --accept-deletions, or %s", r.Name, force)
+	case r.Diverged != "":
+		return fmt.Sprintf("%v: %s", errDiverged, r.Diverged), fmt.Sprintf("overwrite the copy with pontoon adopt start %s --recopy, or %s", r.Name, force)
 	}
 	return "", ""
 }
 
-// NeedsRecopy reports whether Recopy would overwrite the copy.
+// NeedsRecopy reports whether Recopy would change the copy.
 func (r *Record) NeedsRecopy() bool {
-	stopped := r.Diverged != "" || r.Unexplained != "" || r.rollingBack()
-	return (stopped || r.LacksOrder()) && !r.Phase.IsCut() && r.Phase != Aborting
+	return (r.stuck() || r.LacksOrder()) && !r.Phase.IsCut() && r.Phase != Aborting
 }
 
-// Recopy gives up a copy that has stopped, or lacks the source's order. Follow or Cut then overwrites it with the source's
-// present keys.
+func (r *Record) stuck() bool { return r.Diverged != "" || r.rollingBack() }
+
+// RecopyOverwrites reports whether Recopy gives up the copy, and does not merely reorder it. A snapshot file cannot have
+// lost any writes since, so it needs no checks.
+func (r *Record) RecopyOverwrites() bool { return r.stuck() || r.From.Snapshot != "" }
+
+// Recopy gives up a copy that has stopped, which Follow or Cut then overwrites with the source's present keys. If it only
+// lacks the source's order, they write it again after the checks that follow a gap in the watch.
 func (a *Adopter) Recopy(ctx context.Context, name string) error {
 	s, err := a.takeOver(ctx, name)
 	if err != nil || !s.rec.NeedsRecopy() {
 		return err
 	}
+	if err := s.connect(ctx); err != nil { // without a source, the copy is all there is
+		return err
+	}
 	r := &s.rec
+	if !r.RecopyOverwrites() {
+		r.Reordering, r.Replayed = true, 0
+		return s.skipGap(ctx, "the copy lacks the order of the source's revisions")
+	}
 	r.SourceCreated = nil
 	r.Diverged, r.Unexplained = "", ""
 	r.Witness, r.Applied, r.Ahead = Witness{}, 0, 0

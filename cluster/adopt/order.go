@@ -34,7 +34,15 @@ const unorderedRemedy = "if no client ranks keys without leases by revision, as 
 
 // LacksOrder reports whether the copy is from a release that did not keep the order, and nobody has accepted that.
 func (r *Record) LacksOrder() bool {
-	return !r.InOrder && !r.Unordered && r.Whole.Source != 0 && !r.Phase.IsCut()
+	return !r.InOrder && !r.Reordering && !r.Unordered && r.Whole.Source != 0 && !r.Phase.IsCut()
+}
+
+// settled returns the source's revision up to which a copy need not write the changes again.
+func (r *Record) settled() int64 {
+	if r.Reordering {
+		return r.Replayed
+	}
+	return max(r.Trusted, r.Replayed)
 }
 
 // CheckOrder returns an error if a cut would hand over keys in another order than the source's.

@@ -156,6 +156,7 @@ func (s *session) checkDeletions(ctx context.Context, c *recheck) error {
 	case m.permanent > 0 && !s.adopter.AcceptDeletions:
 		s.rec.Unexplained = fmt.Sprintf("the source lacks %s of the copy, such as %.100q, and its history cannot rule out a restore",
 			humanize.GroupedCount(m.permanent, "key"), s.rec.Prefix+m.first)
+		s.rec.Diverged = s.rec.Unexplained
 		return cmp.Or(s.commit(ctx), s.rec.checkHistory())
 	case m.count > 0:
 		s.adopter.Notice(fmt.Sprintf("%s: deleting %s (%d with leases) that the source has deleted, or lost in a restore; "+

@@ -248,3 +248,22 @@ func TestForcedCutRollsBackRecopy(t *testing.T) {
 		w.checkCut()
 	})
 }
+
+func TestTornCopyIsHiddenUntilItIsWhole(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		src.put("/r/x", "", 0)
+		src.put("/r/y", "", 0)
+		w.killAfter(writesSeries, 0)
+		w.wantError(w.followUntil(isFollowing), errKilled.Error())
+		src.id++
+		w.wantError(w.followUntil(isFollowing), "has the ID")
+		if !w.dst.partial[gate.PartialSetting+"a"] {
+			w.failf("root can read the torn copy")
+		}
+		src.id--
+		w.follow(Following)
+		if w.dst.partial[gate.PartialSetting+"a"] {
+			w.failf("the whole copy stays hidden")
+		}
+	})
+}

@@ -181,6 +181,10 @@ type Record struct {
 	Replayed int64 `json:"replayed,omitempty"` // by this copy
 	// InOrder is set if the copy has the order of the source's revisions. 0.8.0 drops it when it writes the record.
 	InOrder bool `json:"inOrder,omitempty"`
+	// Reordering is set while a recopy establishes that order. Rewriting follows with its first write, which tears the copy
+	// even if the source is still at the same revision.
+	Reordering bool `json:"reordering,omitempty"`
+	Rewriting  bool `json:"rewriting,omitempty"`
 	// Rebasing is the destination's revision before the first write of an unfinished rebase.
 	Rebasing int64 `json:"rebasing,omitempty"`
 	// Hidden is set while the PartialSetting may exist.
@@ -191,7 +195,7 @@ type Record struct {
 	// WitnessKept is set if the witness of a recopy stands for all keys. 0.8.0 had one only for those that it had scanned.
 	WitnessKept bool   `json:"witnessKept,omitempty"`
 	Diverged    string `json:"diverged,omitempty"`    // the evidence that the source has another history than the copy
-	Unexplained string `json:"unexplained,omitempty"` // the keys that the source may have lost
+	Unexplained string `json:"unexplained,omitempty"` // the keys that the source may have lost; Diverged repeats it for 0.8.0
 
 	// Until Covered, no copy has written a key at or above Unwritten.
 	Unwritten []byte `json:"unwritten,omitempty"`
@@ -255,7 +259,7 @@ type Point struct {
 
 // Partial reports whether the copy may mix several revisions of the source.
 func (r *Record) Partial() bool {
-	return r.Phase == Copying && r.Trusted == 0 || r.Whole.Source == 0 || r.Ahead > r.Whole.Source
+	return r.Phase == Copying && r.Trusted == 0 || r.Whole.Source == 0 || r.Ahead > r.Whole.Source || r.Rewriting
 }
 
 const partialRemedy = "--allow-partial opens it as it is"

@@ -103,7 +103,7 @@ func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 	}
 	s := &session{
 		adopter: a, rec: rec, revision: kv.ModRevision, spans: rec.spans(), dst: a.destination(rec.As),
-		changed: map[string]int64{}, scan: position{cursor: rec.Cursor}, settled: max(rec.Trusted, rec.Replayed),
+		changed: map[string]int64{}, scan: position{cursor: rec.Cursor}, settled: rec.settled(),
 	}
 	s.audit.store, s.events.confirms = s.dst, true
 	s.events.reset(rec.Applied)

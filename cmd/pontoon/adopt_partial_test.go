@@ -49,6 +49,10 @@ func TestUnfinishedAdoptionIsNotRead(t *testing.T) {
 		h.run(1, "snapshot save $DIR/blue.db --tenant blue", "being adopted")
 		h.run(1, "backup restore $DIR/before --tenant blue --dry-run", "being adopted")
 
+		h.run(0, "snapshot save $DIR/during.db", "")
+		h.run(1, "adopt start c --from-snapshot $DIR/during.db --prefix /blue/q/ --as /c/ --new-lease-ids --dry-run", "was not cut")
+		h.run(0, "adopt start c --from-snapshot $DIR/during.db --prefix /old/ --as /c/ --new-lease-ids --dry-run", "4 keys")
+
 		blue.put("other", "1")
 		green.wantKeys("k=1")
 		h.must(h.cli.Get(t.Context(), "/blue/q/a"))
@@ -67,6 +71,8 @@ func TestUnfinishedAdoptionIsNotRead(t *testing.T) {
 			}
 		}
 		h.run(0, "snapshot save $DIR/blue.db --tenant blue", "5 keys")
+		h.run(0, "snapshot save $DIR/after.db", "")
+		h.run(0, "adopt start c --from-snapshot $DIR/after.db --prefix /blue/q/ --as /c/ --new-lease-ids --dry-run", "4 keys")
 		h.run(1, "backup restore $DIR/during --tenant blue --out $DIR/early.db", "was not cut")
 		h.run(1, "backup restore $DIR/during --tenant blue --dry-run", "was not cut")
 		h.run(0, "backup restore $DIR/during --tenant green --out $DIR/early.db", "1 key")

@@ -133,7 +133,7 @@ func (o *options) registerRemoval(
 				return nil, err
 			}
 			fmt.Fprintf(cmd.OutOrStdout(), preview, rec.As)
-			if stopped := rec.Diverged != "" || rec.Unexplained != ""; stopped && !rec.Phase.IsCut() {
+			if rec.Diverged != "" && !rec.Phase.IsCut() {
 				fmt.Fprintln(cmd.OutOrStdout(), "Warning: the source may have been restored or replaced, so only this copy may have the latest writes.")
 			}
 			if ok, err := o.change.Agreed(cmd); !ok {

@@ -2,6 +2,7 @@ package adoptcmd
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -51,14 +52,14 @@ func openSnapshot(ctx context.Context, path string, spec *adopt.Spec) (*snapshot
 		return nil, err
 	}
 	_ = os.Remove(s.values.Name()) // where an open file cannot be removed, Close does it
-	if err := s.load(ctx, in, spec.Prefix); err != nil {
+	if err := s.load(ctx, in, spec); err != nil {
 		_ = s.Close()
 		return nil, fmt.Errorf("failed to read %s: %w", path, err)
 	}
 	return s, nil
 }
 
-func (s *snapshot) load(ctx context.Context, in *os.File, prefix string) error {
+func (s *snapshot) load(ctx context.Context, in *os.File, spec *adopt.Spec) error {
 	size, err := in.Seek(0, io.SeekEnd)
 	if err != nil {
 		return err
@@ -82,10 +83,14 @@ func (s *snapshot) load(ctx context.Context, in *os.File, prefix string) error {
 		s.ttls[l.ID] = l.TTL
 	}
 	out, offset := bufio.NewWriter(s.values), int64(0)
+	unfinished := map[string]error{} // by the key of an adoption's record, whose last version counts
 	err = file.Versions(func(r etcdfile.Revision, kv *etcdfile.KeyValue, _ []byte) (err error) {
+		if bytes.HasPrefix(kv.Key, []byte(adopt.RecordPrefix)) {
+			unfinished[string(kv.Key)] = spec.CheckSourceRecord(&mvccpb.KeyValue{Key: kv.Key, Value: kv.Value})
+		}
 		if key := string(kv.Key); r.Tombstone {
 			delete(s.index, key)
-		} else if strings.HasPrefix(key, prefix) {
+		} else if strings.HasPrefix(key, spec.Prefix) {
 			s.index[key] = storedValue{offset, int64(len(kv.Value)), int64(kv.Create), int64(kv.Mod), kv.Lease}
 			offset += int64(len(kv.Value))
 			_, err = out.Write(kv.Value)
@@ -93,6 +98,9 @@ func (s *snapshot) load(ctx context.Context, in *os.File, prefix string) error {
 		return cmp.Or(err, ctx.Err())
 	})
 	s.keys = slices.Sorted(maps.Keys(s.index))
+	for _, key := range slices.Sorted(maps.Keys(unfinished)) {
+		err = cmp.Or(err, unfinished[key])
+	}
 	return cmp.Or(err, out.Flush())
 }
 

@@ -116,6 +116,10 @@ func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn,
 }
 
 func (o *options) previewRecopy(w io.Writer, rec *adopt.Record) {
+	if !rec.RecopyOverwrites() {
+		fmt.Fprintf(w, "%q will be compared with %v, and written again in its order.\n", rec.As, o.sources.effective(rec.From))
+		return
+	}
 	fmt.Fprintf(w, "%q will be overwritten with the present keys of %v. Writes that only the copy has will be lost.\n",
 		rec.As, o.sources.effective(rec.From))
 }
