@@ -21,7 +21,7 @@ import (
 // transactions are resolved.
 func (v *survivors) newestIsConsistent(ctx context.Context, s *Survey) (bool, error) {
 	newest := v.newestSaved()
-	if v.usersLimit() < newest {
+	if max(v.usersLimit(), 1) < newest {
 		return false, nil
 	}
 	inDoubt, err := v.inDoubt(s)
@@ -162,9 +162,9 @@ func (v *survivors) addWrites(to revisionSet, r *recovery.Range, after ids.Revis
 }
 
 // usersLimit returns the newest revision whose keys may be saved with the surviving users. A later write may have relied
-// on a revocation that they lack.
+// on a revocation that they lack. It returns 0 if they lack one, and no recorded revision is known to precede it.
 func (v *survivors) usersLimit() ids.Revision {
-	lacking, limit := false, ids.Revision(1)
+	lacking, limit := false, ids.Revision(0)
 	for _, c := range v.copies {
 		for _, f := range c.recorded {
 			for _, fence := range f.Fences {

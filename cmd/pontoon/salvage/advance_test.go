@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cluster/recovery"
+	"github.com/pontoon-kv/pontoon/cluster/recovery/claimfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -226,6 +227,36 @@ func TestKeysAreNotNewerThanUsers(t *testing.T) {
 			t.Errorf("auth is enabled: %v; keys: %v", s.content.Auth.Enabled, s.keys)
 		}
 	})
+}
+
+// The survivor has recorded only the fence after a change to the users, as if it had run 0.8.0 until then.
+func TestUndatedChangeToUsers(t *testing.T) {
+	for _, lags := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			c, o := startLed(t, 3), &oracle{}
+			o.write(t, c.nodes[0], "k1")
+			if lags {
+				c.mute(ids.PlacementRange)
+			}
+			addRoot(t, c.nodes[0].Auth())
+			time.Sleep(threeRounds)
+			m := c.lastLeft()
+			dir := (&node.Config{DataDir: m.Dirs[0]}).EngineDir()
+			files, err := claimfile.Read(m.FS, dir)
+			must(t, err)
+			files[0].Fences = files[0].Fences[len(files[0].Fences)-1:]
+			must(t, files[0].Write(m.FS, dir))
+			if lags {
+				for _, m.Rewind = range []Rewind{RewindIfNeeded, RewindAlways, RewindToConsistent} {
+					if _, _, err := save(m.Options); !errors.Is(err, ErrStaleUsers) {
+						t.Errorf("mode %d: got %v", m.Rewind, err)
+					}
+				}
+				m.Rewind = RewindNever
+			}
+			o.checkNothingLost(t, m)
+		})
+	}
 }
 
 // TestOneRevisionModel lets a range lag at a random moment, and salvages random nodes.

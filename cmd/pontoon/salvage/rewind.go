@@ -67,6 +67,11 @@ func (e *DropError) Error() string {
 // ErrCompacted says that the directories have no state of one revision.
 var ErrCompacted = errors.New("a compaction has removed that revision")
 
+// ErrStaleUsers says that no revision is known at which the surviving users and roles were valid.
+var ErrStaleUsers = errors.New("the placement group lacks a change to users or roles, and it is unknown which writes preceded it. " +
+	"Restore a backup, or run `pontoon salvage` on the directories of all stopped nodes; with --rewind=false it saves " +
+	"the newest writes with the older users and roles, even if transactions are left partly applied")
+
 const (
 	caveatRan = "nodes may have run on these directories since the restore, and their changes cannot be told from earlier ones; " +
 		"if they served clients, salvage fresh copies of the volume snapshots"
@@ -143,7 +148,7 @@ func (v *survivors) choose(ctx context.Context, s *Survey, mode Rewind) (_ *past
 	oneMoment := s.Mixed == "" && (mode == RewindToConsistent || len(v.copies) == 1)
 	past, err := v.rewind(ctx, s, oneMoment)
 	switch {
-	case errors.Is(err, ErrCompacted):
+	case errors.Is(err, ErrCompacted), errors.Is(err, ErrStaleUsers):
 		s.refusal = err
 		return nil, nil
 	case err != nil:
@@ -192,7 +197,9 @@ func (v *survivors) rewind(ctx context.Context, s *Survey, oneMoment bool) (*pas
 		}
 	}
 	past := &pastState{v: v, rewound: r, attached: map[int64]bool{}}
-	v.limit(r, past.users().Tenants())
+	if err := v.limit(r, past.users().Tenants()); err != nil {
+		return nil, err
+	}
 	r.warnOfLaterTenants(past.users().Tenants())
 	if r.Dropped, err = v.countWritesAfter(r.Revision); err != nil {
 		return nil, err
@@ -212,13 +219,16 @@ func proven(all []interval) (rev ids.Revision, oldest ids.Span) {
 }
 
 // limit lowers the revision of a rewind for reasons other than missing keys.
-func (v *survivors) limit(r *Rewound, tenants []*pontoonpb.AuthTenant) {
+func (v *survivors) limit(r *Rewound, tenants []*pontoonpb.AuthTenant) error {
 	lastChange := r.Newest
 	for _, t := range tenants { // the creation of a tenant takes a revision, but writes no key
 		lastChange = max(lastChange, ids.Revision(t.Created))
 	}
 	r.Revision = min(r.Revision, lastChange)
-	if limit := v.usersLimit(); limit < r.Revision {
+	if limit := v.usersLimit(); max(limit, 1) < r.Revision {
+		if limit == 0 {
+			return ErrStaleUsers
+		}
 		r.Revision, r.Range, r.Oldest = limit, ids.PlacementRange, ids.Span{}
 	}
 	for _, c := range v.copies {
@@ -227,6 +237,7 @@ func (v *survivors) limit(r *Rewound, tenants []*pontoonpb.AuthTenant) {
 			r.warnIf(true, caveatRan)
 		}
 	}
+	return nil
 }
 
 // chooseParts finds the piece from which each interval is read. It fails with ErrCompacted if none has the revision.
