@@ -116,3 +116,20 @@ func TestFollowersAskOncePerPeriod(t *testing.T) {
 		t.Errorf("requests by range: %v, want %v", asked, want)
 	}
 }
+
+// The first response may be below a lock. A replica that has reached the revision never asks.
+func TestNodeWithEveryRangeAsksTwice(t *testing.T) {
+	const current = 5
+	replicas := []rangegroup.Status{
+		{Descriptor: &ids.Descriptor{ID: 1}, Leader: 1, Resolved: current - 1},
+		{Descriptor: &ids.Descriptor{ID: 2}, Leader: 1, Resolved: current},
+	}
+	var f followers
+	var requests []int
+	for range 4 {
+		requests = append(requests, len(f.due(replicas, current, true)))
+	}
+	if want := []int{1, 1, 0, 0}; !slices.Equal(requests, want) {
+		t.Errorf("requests by round: %v, want %v", requests, want)
+	}
+}

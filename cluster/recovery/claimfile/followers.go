@@ -18,6 +18,9 @@ type followers struct {
 	// it through their logs.
 	target ids.Revision
 	asked  map[request]bool // in this period
+	// raised says that the last round has raised the target of a node with every range. A leader's response may have been
+	// below the lock of a transaction that was still being resolved, so the next round asks once more.
+	raised bool
 }
 
 // request identifies a request for a claim. If it fails, only a different one is worth sending at once.
@@ -32,10 +35,11 @@ func (f *followers) due(replicas []rangegroup.Status, current ids.Revision, hasE
 	if hasEveryRange {
 		f.previous = current
 	}
-	if f.rounds%followerRounds == 0 || hasEveryRange && f.target < current {
+	raises := hasEveryRange && f.target < current
+	if f.rounds%followerRounds == 0 || raises || f.raised {
 		f.target, f.asked = f.previous, map[request]bool{}
 	}
-	f.rounds, f.previous = f.rounds+1, current
+	f.rounds, f.previous, f.raised = f.rounds+1, current, raises
 	for _, s := range replicas {
 		req := request{s.Descriptor.ID, s.Descriptor.Generation, s.Leader}
 		if s.Raft.Role != multiraft.Leader && s.Leader != 0 && s.Resolved < f.target && !f.asked[req] {

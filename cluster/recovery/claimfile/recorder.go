@@ -46,12 +46,12 @@ type Recorder struct {
 	followers followers
 	file      File
 	written   []byte
+	failing   bool // the last write has failed
 }
 
-// Run records claims until ctx ends.
+// Run records claims until ctx ends, and once more then.
 func (r *Recorder) Run(ctx context.Context) {
 	var done Fence // all replicas had claimed its revision in the last round
-	failing := false
 	for round := 0; clock.Rest(ctx, pauseMin+time.Duration(len(r.file.Claims))*pausePerReplica); round++ {
 		replicas := slices.DeleteFunc(r.Ranges.Statuses(), func(s rangegroup.Status) bool {
 			return !ids.UserSpace.Covers(s.Descriptor.Span)
@@ -67,16 +67,25 @@ func (r *Recorder) Run(ctx context.Context) {
 		behind := slices.DeleteFunc(replicas, func(s rangegroup.Status) bool { return s.Resolved == now.Revision })
 		r.AskLeaders(r.followers.due(behind, now.Revision, hasEveryRange))
 		r.confirm(ctx, behind)
-		r.update(&r.file)
-		err := r.write(epoch)
-		if err != nil && !failing {
-			r.Logger.Warn("failed to record claims; a recovery from this node's data would go back further", zap.Error(err))
-		}
-		done, failing = Fence{}, err != nil
-		if len(behind) == 0 && !failing {
+		r.record(epoch)
+		done = Fence{}
+		if len(behind) == 0 && !r.failing {
 			done = now
 		}
 	}
+	if lastEpoch := r.Sequencer.Known(); lastEpoch != 0 {
+		r.record(lastEpoch) // the leaders have responded since the last round
+	}
+}
+
+// record brings the file up to date. It logs only the first of consecutive failures.
+func (r *Recorder) record(epoch uint64) {
+	r.update(&r.file)
+	err := r.write(epoch)
+	if err != nil && !r.failing {
+		r.Logger.Warn("failed to record claims; a recovery from this node's data would go back further", zap.Error(err))
+	}
+	r.failing = err != nil
 }
 
 // Claims returns the claims of this and earlier starts. It may be called from any goroutine, with or without Run.

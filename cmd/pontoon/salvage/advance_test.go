@@ -170,6 +170,17 @@ func TestQuietFollowerLosesNothing(t *testing.T) {
 	}
 }
 
+// The follower stops after the round that has asked the leaders, and before the one that would record their responses.
+func TestStoppedFollowerLosesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, o := startLed(t, 3), &oracle{}
+		o.write(t, c.nodes[0], "k1", "k4")
+		time.Sleep(threeRounds/3 + time.Millisecond)
+		must(t, c.nodes[2].Close())
+		o.checkNothingLost(t, c.lastLeft())
+	})
+}
+
 func TestBusyFollowerLosesNoPuts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, o := startLed(t, 3), &oracle{}
