@@ -183,6 +183,35 @@ func TestChartTrafficDistribution(t *testing.T) {
 	}
 }
 
+// TestChartUsersFrom: the choice reaches pods that fail for lack of it, so it must not be in their template.
+func TestChartUsersFrom(t *testing.T) {
+	const variable = "PONTOON_IMPORT_USERS_FROM"
+	for values, want := range map[string]string{
+		"restore.location=s3://b,restore.usersFrom=later":   "later",
+		"restore.location=s3://b,restore.usersFrom=earlier": "earlier",
+		"restore.location=s3://b":                           "",
+		"restore.usersFrom=later":                           "",
+	} {
+		objects := render(t, "--set", values)
+		settings := find[*corev1.ConfigMap](objects)[0]
+		if got, set := settings.Data[variable]; got != want || set != (want != "") {
+			t.Errorf("%s: got %v", values, settings.Data)
+		}
+		node := find[*appsv1.StatefulSet](objects)[0].Spec.Template.Spec.Containers[0]
+		readsSettings := slices.ContainsFunc(node.EnvFrom, func(from corev1.EnvFromSource) bool {
+			return from.ConfigMapRef != nil && from.ConfigMapRef.Name == settings.Name
+		})
+		overrides := slices.ContainsFunc(node.Env, func(v corev1.EnvVar) bool { return v.Name == variable })
+		if !readsSettings || overrides {
+			t.Errorf("%s: the nodes do not get %s from the ConfigMap %s", values, variable, settings.Name)
+		}
+	}
+	_, err := helmTemplate(t, chart, "pontoon", "--set=restore.location=s3://b,restore.usersFrom=both")
+	if err == nil || !strings.Contains(err.Error(), "usersFrom") {
+		t.Errorf("an invalid choice: %v", err)
+	}
+}
+
 // TestChartWithoutMembers: nodes that do not publish get no permissions, and are told so.
 func TestChartWithoutMembers(t *testing.T) {
 	for _, values := range []string{"image.tag=0.4.0", "image.tag=0.5.0", "publishMembers.enabled=false", "admissionPolicy.enabled=false"} {
