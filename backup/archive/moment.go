@@ -22,40 +22,57 @@ func (a *Archive) At(ctx context.Context, t time.Time) (Moment, error) {
 	if err != nil {
 		return Moment{}, err
 	}
-	at, _, _, err := a.momentAt(ctx, l, t)
+	at, _, err := a.momentAt(ctx, l, t)
 	return at, err
 }
 
-// PointAt is Point for the revision that At returns. Users and settings are those of the last backup up to t.
+// PointAt is Point for the revision that At returns. Settings are those of the last backup up to t.
 func (a *Archive) PointAt(ctx context.Context, span ids.Span, t time.Time) (*Point, error) {
 	l, err := a.list(ctx)
 	if err != nil {
 		return nil, err
 	}
-	at, in, before, err := a.momentAt(ctx, l, t)
+	at, near, err := a.momentAt(ctx, l, t)
 	if err != nil {
 		return nil, err
 	}
-	p, err := a.search(ctx, l.refs, in.ref(), span, at.Revision, in.sameHistory)
+	p, err := a.search(ctx, l.refs, near.in.ref(), span, at.Revision, near.in.sameHistory)
 	if err != nil {
 		return nil, err
 	}
 	p.Time = at.Time
-	a.setState(p, before)
+	a.setState(p, near.before)
+	if near.in == near.before && near.before.sameHistory(near.after) {
+		p.next, p.asked = near.after, t
+	}
 	return p, nil
 }
 
-// momentAt also returns the backup that recorded the moment, and the last backup up to t, which may be nil.
-func (a *Archive) momentAt(
-	ctx context.Context, l *listing, t time.Time,
-) (at Moment, in, before *Manifest, err error) {
-	if l.newest.Revision == 0 {
-		return at, nil, nil, &GoneError{}
+// RepeatTime returns a time for which PointAt selects the same point, with the same choice of users.
+func (p *Point) RepeatTime() time.Time {
+	if p.next != nil {
+		return p.asked
 	}
+	return p.Time
+}
+
+// neighbors are the backups around a time.
+type neighbors struct {
+	in     *Manifest // the one that recorded the moment
+	before *Manifest // the last one up to the time, or nil
+	after  *Manifest // the first one after it; nil if there is none, or if the time is exactly that of before
+}
+
+// momentAt is At, and also returns the backups around t.
+func (a *Archive) momentAt(ctx context.Context, l *listing, t time.Time) (at Moment, near neighbors, err error) {
+	if l.newest.Revision == 0 {
+		return at, near, &GoneError{}
+	}
+	var in *Manifest
 	before, after, err := a.around(ctx, l.refs, t)
 	if before != nil {
 		if at, in = (Moment{Time: before.Time, Revision: before.Revision}), before; at.Time.Equal(t) {
-			return at, in, before, nil
+			return at, neighbors{in: in, before: before}, nil
 		}
 	}
 	switch {
@@ -68,7 +85,7 @@ func (a *Archive) momentAt(
 		_, err = baseOf(ctx, l.refs, after, a.Manifest)
 	}
 	if err != nil {
-		return Moment{}, nil, nil, err
+		return Moment{}, near, err
 	}
 	if after != nil {
 		for _, m := range after.Moments {
@@ -82,10 +99,10 @@ func (a *Archive) momentAt(
 		}
 	}
 	if in == nil {
-		return at, nil, nil, fmt.Errorf("%s is before the first backup, which was made at %s",
+		return at, near, fmt.Errorf("%s is before the first backup, which was made at %s",
 			t.Format(timeLayout), after.Time.In(t.Location()).Format(timeLayout))
 	}
-	return at, in, before, nil
+	return at, neighbors{in: in, before: before, after: after}, nil
 }
 
 // around returns the last backup up to a time and the first one after it; either may be nil. It goes by the

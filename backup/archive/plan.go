@@ -41,6 +41,10 @@ type Point struct {
 	// state provides users and settings. If it cannot be read, stateErr says why; keys can still be restored.
 	state    *Manifest
 	stateErr error
+	// next is the backup after state, if the point is at state's revision but was chosen by a later time, which is asked.
+	// Users change without a new revision.
+	next  *Manifest
+	asked time.Time
 }
 
 // layer is what one backup contributes: parts of its pieces, in key order.

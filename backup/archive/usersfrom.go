@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,17 +53,28 @@ func (e *UsersDifferError) Error() string {
 	if more := len(e.Differences) - len(shown); more > 0 {
 		list += fmt.Sprintf("; and %d more", more)
 	}
-	return fmt.Sprintf("the users at revision %d are unknown, because they changed between the backups of revisions %d and %d (%s)",
-		e.Revision, e.Earlier, e.Later, list)
+	backups := fmt.Sprintf("the backups of revisions %d and %d", e.Earlier, e.Later)
+	if e.Earlier == e.Later {
+		backups = "two backups of that revision"
+	}
+	return fmt.Sprintf("the users at revision %d are unknown, because they changed between %s (%s)", e.Revision, backups, list)
 }
 
+// ErrEarlierUsers says that a restore between two backups can get only the users of the later one.
+var ErrEarlierUsers = errors.New("the users of the backup before the restore point are unreadable")
+
 // between reports whether the point lies between two backups of its history.
-func (p *Point) between() bool { return p.stateErr != nil || p.state.Revision < p.Revision }
+func (p *Point) between() bool {
+	return p.stateErr != nil || p.next != nil || p.state.Revision < p.Revision
+}
+
+// later returns the backup after a point that lies between two.
+func (p *Point) later() *Manifest { return cmp.Or(p.next, p.top) }
 
 // UsersTime returns the time of the backup whose users UsersAt returns.
 func (p *Point) UsersTime(from UsersFrom) time.Time {
 	if p.between() && from == UsersFromLater {
-		return p.top.Time
+		return p.later().Time
 	}
 	return p.StateTime
 }
@@ -72,7 +84,7 @@ func (p *Point) UsersTime(from UsersFrom) time.Time {
 func (a *Archive) UsersAt(ctx context.Context, p *Point, from UsersFrom) (auth etcdfile.Auth, err error) {
 	recent := p.state // a backup that is not older than the point
 	if p.between() {
-		recent = p.top
+		recent = p.later()
 	}
 	if p.between() && from == "" {
 		if err := a.checkSameUsers(ctx, p); err != nil {
@@ -80,7 +92,7 @@ func (a *Archive) UsersAt(ctx context.Context, p *Point, from UsersFrom) (auth e
 		}
 	}
 	if p.between() && from == UsersFromLater {
-		auth, err = a.authOf(ctx, p.top)
+		auth, err = a.authOf(ctx, p.later())
 		auth = saved.At(auth, p.Revision)
 	} else {
 		auth, err = a.AuthAt(ctx, p)
@@ -94,18 +106,20 @@ func (a *Archive) UsersAt(ctx context.Context, p *Point, from UsersFrom) (auth e
 // checkSameUsers compares the users of the backups around a point.
 func (a *Archive) checkSameUsers(ctx context.Context, p *Point) error {
 	if p.stateErr != nil {
-		return p.stateErr
+		return fmt.Errorf("%w: %w", ErrEarlierUsers, p.stateErr)
 	}
 	before, err := a.authOf(ctx, p.state)
-	if err != nil {
+	if isDamaged(err) {
+		return fmt.Errorf("%w: %w", ErrEarlierUsers, err)
+	} else if err != nil {
 		return err
 	}
-	if later := p.top.Users; later != nil && later.describes(&before) {
+	if later := p.later().Users; later != nil && later.describes(&before) {
 		return nil
 	}
 	var differences []string
-	switch after, err := a.authOf(ctx, p.top); {
-	case isDamaged(err):
+	switch after, err := a.authOf(ctx, p.later()); {
+	case isDamaged(err), err != nil && p.next != nil && !a.canDecrypt(p.next):
 		differences = []string{"the later users are unreadable: " + err.Error()}
 	case err != nil:
 		return err
@@ -115,5 +129,5 @@ func (a *Archive) checkSameUsers(ctx context.Context, p *Point) error {
 	if len(differences) == 0 {
 		return nil
 	}
-	return &UsersDifferError{Revision: p.Revision, Earlier: p.state.Revision, Later: p.top.Revision, Differences: differences}
+	return &UsersDifferError{Revision: p.Revision, Earlier: p.state.Revision, Later: p.later().Revision, Differences: differences}
 }

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"reflect"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -52,6 +54,48 @@ func TestRestoreDoesNotGuessUsers(t *testing.T) {
 	overwrite(t, a, backups[1].Users.Name, flipLast)
 	check(changed, "", refusal)
 	check(changed, UsersFromEarlier, 2)
+}
+
+// TestRestoreOfTimeDoesNotGuessUsers restores times after a backup at which its revision was still current.
+func TestRestoreOfTimeDoesNotGuessUsers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a := inMemory()
+		var backups []*Manifest
+		for _, step := range []struct {
+			writes int
+			users  uint64
+		}{{3, 2}, {1, 3}, {0, 4}, {1, 4}} {
+			c.write(step.writes)
+			c.auth = step.users
+			backups = append(backups, save(t, a, c.options()))
+			time.Sleep(time.Hour)
+		}
+		const refusal = 0
+		check := func(backup int, after time.Duration, from UsersFrom, want uint64) {
+			t.Helper()
+			at := backups[backup].Time.Add(after)
+			for range 2 { // the second time, as another node repeats it
+				p, err := a.PointAt(t.Context(), ids.UserSpace, at)
+				if err != nil {
+					t.Fatal(err)
+				}
+				got, err := a.UsersAt(t.Context(), p, from)
+				_, refused := errors.AsType[*UsersDifferError](err)
+				if refused != (want == refusal) || got.Revision != want {
+					t.Errorf("%v after backup %d, from %q: got the users of %d, want %d: %v", after, backup, from, got.Revision, want, err)
+				}
+				at = p.RepeatTime()
+			}
+		}
+		check(0, 0, "", 2)
+		check(0, time.Minute, "", refusal)
+		check(0, time.Minute, UsersFromEarlier, 2)
+		check(0, time.Minute, UsersFromLater, 3)
+		check(1, time.Minute, "", refusal)
+		check(1, time.Minute, UsersFromLater, 4)
+		check(2, time.Minute, "", 4)
+		check(3, time.Minute, "", 4)
+	})
 }
 
 func TestFloorsInBackups(t *testing.T) {

@@ -53,6 +53,14 @@ func TestRestoreAsksForUsers(t *testing.T) {
 	h.run(0, restore+" --out $DIR/prefix --prefix /secret", "1 key")
 	h.run(0, restore+" --prefix /secret", "1 unchanged")
 	h.run(2, restore+" --prefix /secret --users-from later", "whole cluster")
+
+	users, err := filepath.Glob(filepath.Join(backups, "data", "*", "users-*"))
+	if err != nil || len(users) != 2 {
+		t.Fatalf("the files of users are %q: %v", users, err)
+	}
+	h.must(nil, os.WriteFile(users[0], []byte("damaged"), 0o600))
+	imports(1, "unreadable.*use --users-from later", "--revision", created)
+	imports(0, "authentication is on", "--revision", created, "--users-from=later")
 }
 
 // purge makes a tenant delete a secret and compact, as it would in etcd. It returns a revision that had the secret.

@@ -63,6 +63,9 @@ const UsersFromHelp = "which backup's users and roles to restore if they differ 
 
 // ExplainUsers adds the remedy to an error of archive.Archive.UsersAt. flag is the command's name for --users-from.
 func ExplainUsers(err error, flag string) error {
+	if errors.Is(err, archive.ErrEarlierUsers) {
+		return fmt.Errorf("%w; use %s later to restore those of the backup after it", err, flag)
+	}
 	if _, differ := errors.AsType[*archive.UsersDifferError](err); !differ {
 		return err
 	}

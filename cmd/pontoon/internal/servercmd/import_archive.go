@@ -167,7 +167,7 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	if len(server.cfg.InitialCluster) > 1 && o.past.revision == 0 && o.offline {
 		// The last backup, and a relative time, may be another point by the time of the next import.
 		lines = append(lines, "To restore the same point on the other nodes, use --at "+
-			p.Time.UTC().Format(time.RFC3339Nano))
+			p.RepeatTime().UTC().Format(time.RFC3339Nano))
 	}
 	s.text = strings.Join(lines, "\n")
 	return s, nil
@@ -176,7 +176,8 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 // users returns the users and roles of the new cluster.
 func (o *pastOptions) users(ctx context.Context, a *archive.Archive, p *archive.Point) (etcdfile.Auth, error) {
 	auth, err := a.UsersAt(ctx, p, o.usersFrom)
-	if _, differ := errors.AsType[*archive.UsersDifferError](err); differ || err == nil {
+	_, differ := errors.AsType[*archive.UsersDifferError](err)
+	if err == nil || differ || errors.Is(err, archive.ErrEarlierUsers) {
 		return auth, backupcmd.ExplainUsers(err, o.flagPrefix()+"users-from")
 	}
 	return auth, fmt.Errorf("users and roles: %w (use --without-auth to skip them)", err)
