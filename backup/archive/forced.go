@@ -3,6 +3,7 @@ package archive
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -58,6 +59,10 @@ func (e *NewerError) Error() string {
 		"cluster is still running, remove the schedule here with pontoon backup schedule --off. Otherwise restore that backup, "+
 		"or supersede it: run pontoon backup schedule for this location again, or pontoon backup create --full", e.Revision)
 }
+
+var errYielding = errors.New("this cluster was forced from one that may still be running, and a backup would lock that one " +
+	"out of the location. In a drill, use another location. If the original cluster is gone, run pontoon backup create --full, " +
+	"or wait until its next scheduled backup is overdue")
 
 // wrote reports whether a manifest is the predecessor's.
 func (p *predecessor) wrote(m *Manifest) bool { return slices.Contains(p.Origins, m.Origin) }

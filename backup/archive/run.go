@@ -29,6 +29,8 @@ type Options struct {
 	AllowPlaintext bool
 	// Supersede permits a forced cluster to continue a location whose last backup is newer than its data; see forced.go.
 	Supersede bool
+	// Yield says that the next backup of a forced cluster's predecessor is not overdue yet. Supersede overrides it.
+	Yield bool
 	// Scheduled permits finishing an interrupted backup whose revision is older than the call. The caller
 	// must then go by Manifest.Time to decide when the next backup is due.
 	Scheduled bool

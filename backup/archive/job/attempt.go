@@ -73,6 +73,7 @@ func (a *attempt) run(ctx context.Context) {
 			zap.Int64("base", int64(result.Base)), zap.Int64("bytes", result.Bytes),
 			zap.Duration("took", result.Took))
 		st.Last, st.Error, st.Incomplete = result, "", Result{}
+		st.Yield = 0
 		a.k.cfg.Metrics.made(&result)
 		if result.Base == 0 && !result.Unchanged {
 			st.LastFull = result.Time
@@ -94,7 +95,8 @@ func (a *attempt) options(now time.Time) archive.Options {
 	o.Location, o.Logger, o.Scheduled = a.target.Location, k.cfg.Logger, a.request == nil
 	o.Hold, o.HoldFor, o.Moments = holdID(t.Location), k.holdFor(t), k.moments.after
 	o.Progress = func(p archive.Progress) { a.progress.Store(&p) }
-	o.Supersede = a.wantsFull() || t.Schedule != nil && !t.Schedule.Inherited
+	o.Supersede = a.wantsFull() || t.Schedule.byOperator()
+	o.Yield = t.yields(now)
 	if s := t.Schedule; s != nil {
 		o.Recipients, o.Full = s.Recipients, walltime.Elapsed(t.Status.LastFull, now, s.Full)
 		// An unencrypted schedule that works is not stopped by a single encrypted backup in between.

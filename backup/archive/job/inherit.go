@@ -13,11 +13,13 @@ import (
 func Inherit(settings map[string][]byte, disks []uint64, lastWrite ids.Revision) {
 	for _, t := range Targets(settings) {
 		delete(settings, requestPrefix+t.Location)
-		settings[statusPrefix+t.Location] = encode(Status{Last: t.Status.Last, Lost: t.Status.Lost})
+		st := Status{Last: t.Status.Last, Lost: t.Status.Lost, Yield: t.Status.Yield}
 		if s := t.Schedule; s != nil {
-			s.Inherited = true
+			st.Yield = s.Every + st.Last.Took + min(s.Every, yieldMax)
+			s.Unattended = true
 			settings[schedulePrefix+t.Location] = encode(s)
 		}
+		settings[statusPrefix+t.Location] = encode(st)
 	}
 	archive.Inherit(settings, disks, lastWrite)
 }
@@ -25,12 +27,11 @@ func Inherit(settings map[string][]byte, disks []uint64, lastWrite ids.Revision)
 // yieldMax limits by how much a forced cluster delays its first scheduled backup.
 const yieldMax = 5 * time.Minute
 
-// yields reports whether a forced cluster still waits with its first scheduled backup. If the original cluster is running,
+// yields reports whether a forced cluster still waits with its first backup. If the original cluster is running,
 // as in a drill, its backup is due at the same moment, and has to come first in order to be noticed.
 func (t *Target) yields(now time.Time) bool {
-	s, last := t.Schedule, t.Status.Last
-	if !s.Inherited || !t.Status.LastFull.IsZero() {
+	if t.Status.Yield == 0 || t.Schedule.byOperator() {
 		return false
 	}
-	return !walltime.Elapsed(last.Time, now, s.Every+last.Took+min(s.Every, yieldMax))
+	return !walltime.Elapsed(t.Status.Last.Time, now, t.Status.Yield)
 }

@@ -73,3 +73,65 @@ func TestForcedClusterSparesNewerBackup(t *testing.T) {
 		})
 	}
 }
+
+// deploy sets a schedule as a deployment tool does on each upgrade.
+func (c *cluster) deploy(place string) {
+	c.set(ScheduleSetting(place, &Schedule{Since: time.Now(), Every: time.Minute, Full: time.Hour, HoldMax: time.Hour, Unattended: true}))
+}
+
+// TestDrillLeavesLocationToOriginal requests backups before the original's next one is overdue.
+func TestDrillLeavesLocationToOriginal(t *testing.T) {
+	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
+		const place = "/mnt"
+		c.mount(place)
+		c.schedule(place)
+		last := c.expect(t, place, "the original", 150*time.Second, false, false).Status.Last
+		settings, _ := c.get(t.Context())
+		c.force(settings, last.Revision)
+		var id uint64
+		refused := func(what string) {
+			t.Helper()
+			id++
+			c.set(RequestSetting(place, &Request{ID: id}))
+			st := c.expect(t, place, what, 5*time.Second, true, false).Status
+			if st.Request != id || !strings.Contains(st.RequestError, "may still be running") {
+				t.Errorf("%s: got %+v", what, st)
+			}
+		}
+		refused("with the original's schedule")
+		c.set(ScheduleSetting(place, nil))
+		refused("without a schedule")
+		c.deploy(place)
+		refused("after an upgrade")
+		c.set(RequestSetting(place, &Request{ID: id + 1, Full: true}))
+		first := c.expect(t, place, "a full backup", 5*time.Second, false, false).Status.Last
+		if next := c.expect(t, place, "the next backup", 70*time.Second, false, false).Status.Last; next.Base != first.Revision {
+			t.Errorf("after %+v, the last backup is %+v", first, next)
+		}
+	})
+}
+
+func TestDeploymentAcceptsNoLoss(t *testing.T) {
+	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
+		const place = "/mnt"
+		c.mount(place)
+		c.deploy(place)
+		c.expect(t, place, "a new location", 150*time.Second, false, false)
+		c.mount(place)
+		c.expect(t, place, "a lost mount", time.Minute, true, true)
+		c.deploy(place)
+		c.expect(t, place, "an upgrade", time.Minute, true, true)
+		c.schedule(place)
+		c.expect(t, place, "accepted", 5*time.Second, false, false)
+		c.deploy(place)
+		last := c.expect(t, place, "an upgrade after that", 90*time.Second, false, false).Status.Last
+
+		settings, _ := c.get(t.Context())
+		c.force(settings, last.Revision-1)
+		c.deploy(place)
+		st := c.expect(t, place, "an upgrade of a forced cluster", 3*time.Minute, true, false).Status
+		if !strings.Contains(st.Error, "newer than the data") {
+			t.Errorf("got %+v", st)
+		}
+	})
+}

@@ -22,17 +22,20 @@ type Loss struct {
 	Noticed  time.Time    `json:"noticed"`
 	// Schedule is the Since of the schedule when the loss was noticed; zero if there was none.
 	Schedule time.Time `json:"schedule,omitzero"`
-	// Accepted says that an operator has asked for a full backup in spite of it.
+	// Accepted says that an operator has asked for a full backup, or set the schedule, in spite of it.
 	Accepted bool `json:"accepted,omitempty"`
 }
 
 // LossRemedy says how to accept a loss.
 const LossRemedy = "to accept the loss, run pontoon backup schedule for this location again, or pontoon backup create --full"
 
-// rescheduled reports whether a schedule, which may be nil, was set after the loss was noticed.
+// byOperator reports whether an operator has set a schedule, which may be nil.
+func (s *Schedule) byOperator() bool { return s != nil && !s.Unattended }
+
+// rescheduled reports whether an operator has set a schedule, which may be nil, after the loss was noticed.
 func (l *Loss) rescheduled(s *Schedule) bool {
 	switch {
-	case s == nil:
+	case !s.byOperator():
 		return false
 	case l.Schedule.IsZero():
 		return s.Since.After(l.Noticed)
@@ -66,7 +69,7 @@ func (a *attempt) checkLoss(refs []archive.Ref) error {
 	case intact && loss.Noticed.IsZero():
 		return nil
 	case intact: // a bucket has continued after a loss
-		loss.Accepted = loss.Accepted || a.wantsFull()
+		loss.Accepted = loss.Accepted || a.wantsFull() || loss.rescheduled(a.primary.Schedule)
 		a.lost.Store(&loss)
 		return nil
 	case !known:
@@ -104,8 +107,9 @@ func (a *attempt) newLoss(last Result) Loss {
 
 // reportLoss notes a loss for the status, and returns an error unless the backup may continue.
 func (a *attempt) reportLoss(loss Loss) error {
+	loss.Accepted = loss.Accepted || loss.rescheduled(a.primary.Schedule) // a deployment tool may replace the schedule
 	a.lost.Store(&loss)
-	if loss.Accepted || loss.rescheduled(a.primary.Schedule) || store.IsBucket(a.target.Location) {
+	if loss.Accepted || store.IsBucket(a.target.Location) {
 		a.log.Warn("earlier backups are gone from the location, so the next backup cannot build on them",
 			zap.Int64("last-revision", int64(loss.Revision)), zap.Time("last-time", loss.Time))
 		return nil

@@ -41,8 +41,9 @@ type Schedule struct {
 	Plaintext bool `json:"plaintext,omitempty"`
 	// Name lets a deployment tool move or remove its schedule without knowing the previous location.
 	Name string `json:"name,omitempty"`
-	// Inherited says that the schedule was set before the cluster was forced from one member; see Inherit.
-	Inherited bool `json:"inherited,omitempty"`
+	// Unattended says that the schedule does not accept a loss, because no operator has decided that: a deployment tool
+	// has set it, as on each upgrade, or it predates the forcing of the cluster from one member.
+	Unattended bool `json:"unattended,omitempty"`
 }
 
 // Check returns an error if a schedule is invalid.
@@ -92,6 +93,8 @@ type Status struct {
 	Lost Loss `json:"lost,omitzero"`
 	// Incomplete is the last backup that lacks ranges; zero if a complete one has followed it.
 	Incomplete Result `json:"incomplete,omitzero"`
+	// Yield is how long after Last a forced cluster leaves the location to the original; see Target.yields.
+	Yield time.Duration `json:"yield,omitempty"`
 }
 
 // Result describes a backup that succeeded.

@@ -141,7 +141,7 @@ const ownerTimeout = 5 * time.Second
 func vetLocation(ctx context.Context, a *cli.Conn, warn io.Writer, location string, aliases []*job.Target) error {
 	if len(aliases) > 0 {
 		t := aliases[0]
-		if l := t.RecentLoss(time.Now()); l != nil { // setting the schedule accepts it
+		if l := t.RecentLoss(time.Now()); l != nil { // setting the schedule may accept it
 			fmt.Fprintf(warn, "warning: %s: %s\n", location, lossText(l))
 		}
 		if t.Schedule != nil && t.Status.Error == "" && !t.Status.Last.Time.IsZero() {
@@ -209,6 +209,7 @@ func (o *scheduleOptions) edited(fs *pflag.FlagSet, aliases []*job.Target) (*job
 			"pass --recipient, or --no-encryption to turn encryption off")}
 	}
 	s.Since = time.Now().UTC()
+	s.Unattended = o.named.Name != ""
 	if err := s.Check(); err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}

@@ -24,12 +24,12 @@ func settingsOf(t *testing.T, n *node.Node) map[string][]byte {
 }
 
 // backUp requests a backup, and returns the status once that has ended.
-func backUp(t *testing.T, n *node.Node, location string, id uint64) job.Status {
+func backUp(t *testing.T, n *node.Node, location string, r job.Request) job.Status {
 	t.Helper()
-	request := job.RequestSetting(location, &job.Request{ID: id})
+	request := job.RequestSetting(location, &r)
 	check(t, n.PutSetting(t.Context(), request.Name, request.Value))
 	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		if all := job.Targets(settingsOf(t, n)); len(all) == 1 && all[0].Status.Request == id {
+		if all := job.Targets(settingsOf(t, n)); len(all) == 1 && all[0].Status.Request == r.ID {
 			return all[0].Status
 		}
 	}
@@ -52,7 +52,7 @@ func TestForcedClusterKeepsSettings(t *testing.T) {
 		check(t, nodes[0].PutSetting(t.Context(), name, []byte(value)))
 	}
 	check(t, nodes[0].PutSetting(t.Context(), schedule.Name, schedule.Value))
-	backUp(t, nodes[0], location, 1)
+	backUp(t, nodes[0], location, job.Request{ID: 1})
 	stop(nodes[2])
 	for end := time.Now().Add(time.Minute); ; { // the first attempts may meet an election
 		_, err := nodes[0].KV().Put(t.Context(), &pb.PutRequest{Key: []byte("later")})
@@ -61,14 +61,14 @@ func TestForcedClusterKeepsSettings(t *testing.T) {
 			break
 		}
 	}
-	if st := backUp(t, nodes[0], location, 2); st.RequestError != "" {
+	if st := backUp(t, nodes[0], location, job.Request{ID: 2}); st.RequestError != "" {
 		t.Fatal(st.RequestError)
 	}
 	stop(nodes...)
 
 	force := func(c *node.Config) { c.ForceNewCluster = true }
 	behind := start(t, force, ms[2])[0]
-	if st := backUp(t, behind, location, 3); !strings.Contains(st.RequestError, "newer than the data") {
+	if st := backUp(t, behind, location, job.Request{ID: 3}); !strings.Contains(st.RequestError, "newer than the data") {
 		t.Errorf("a member that has missed a backup supersedes it: %+v", st)
 	}
 	stop(behind)
@@ -83,7 +83,11 @@ func TestForcedClusterKeepsSettings(t *testing.T) {
 	if len(job.Scheduled(job.Targets(settings))) != 1 {
 		t.Error("the schedule is gone")
 	}
-	if st := backUp(t, n, location, 4); st.RequestError != "" || st.Last.Base != 0 {
+	// It is not "newer than the data", but the original's next backup is not due for an hour.
+	if st := backUp(t, n, location, job.Request{ID: 4}); !strings.Contains(st.RequestError, "may still be running") {
+		t.Errorf("the forced cluster does not let the original go first: %+v", st)
+	}
+	if st := backUp(t, n, location, job.Request{ID: 5, Full: true}); st.RequestError != "" || st.Last.Base != 0 {
 		t.Errorf("the first backup of the forced cluster should be full: %+v", st)
 	}
 }
