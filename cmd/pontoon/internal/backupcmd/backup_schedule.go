@@ -45,7 +45,8 @@ defaults apply to new schedules. With no arguments, list the schedules and their
 The cluster retains the history that the next backup needs, even across compactions.
 
 Backups fail if their directory has lost the earlier ones, or if a cluster that was started with --force-new-cluster
-finds a backup that is newer than its data. Setting the schedule again accepts that.`,
+finds a backup that is newer than its data. Setting the schedule again accepts that, unless you pass --name, as
+deployment tools do on each upgrade.`,
 		Example: `  pontoon backup schedule s3://backups/prod --every 5m --full 7d --keep 30d
   pontoon backup schedule
   pontoon backup schedule s3://backups/prod --off`,
