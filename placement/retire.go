@@ -32,12 +32,18 @@ func (s *Service) RetirementErr() error {
 
 // retire removes the nodes that are leaving and have no replicas left. It does not block.
 func (s *Service) retire(ctx context.Context, c *balancer.Cluster) {
+	// A silent node may only be restarting, and has the only copy of its records.
+	lostAfter := max(c.Settings.Effective().RepairAfter, balancer.LeftAfter)
 	var live []balancer.Node
 	for _, n := range emptied(c) {
-		stopped := !n.Live && n.Silent >= balancer.LeftAfter // not sooner: it may only be restarting
-		if n.Expected || stopped {
+		switch {
+		case n.Expected:
 			s.remove(n)
-		} else {
+		case !n.Live && n.Silent >= lostAfter:
+			s.log.Warn("failed to copy the audit files of an unreachable node; they remain only in its data directory",
+				zap.Stringer("node", n.ID), zap.String("name", n.Name))
+			s.remove(n)
+		default:
 			live = append(live, n)
 		}
 	}

@@ -38,7 +38,8 @@ func watchProblems(n *Node) {
 	})
 	n.problems.WatchError(n.placement.RetirementErr, problem.Problem{
 		Kind: kindHandover, Text: "a decommission waits, because this node failed to copy the audit files", Warning: true,
-		Remedy: "check the disks of both nodes; or give up the records: stop the leaving node, and decommission it with --lost",
+		Remedy: "start the leaving node if it is down; if this node's disk is full or failing, run `etcdctl move-leader` to another; " +
+			"or give up the records: stop the leaving node, and decommission it with --lost",
 	})
 	n.problems.WatchError(n.memory.Shortage, problem.Problem{
 		Kind: kindMemory, Text: "requests are being refused for lack of memory", Warning: true,

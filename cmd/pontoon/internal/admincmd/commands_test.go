@@ -72,6 +72,8 @@ func (f *fakeCluster) harm(words []datadriven.CmdArg) {
 			f.planErr = status.Error(codes.Unavailable, "pontoon: placement has no leader")
 		case "stuck":
 			f.stuck = true
+		case "stops":
+			f.stops = true
 		case "error":
 			f.errors = w.Vals
 		case "upgrade":

@@ -47,6 +47,7 @@ type fakeCluster struct {
 	alarm     bool
 	planErr   error
 	stuck     bool // placement makes no progress
+	stops     bool // a node becomes silent once it is leaving
 	stranded  bool // a replica cannot leave its node
 	// shortfall is that of all previews.
 	shortfall string
@@ -354,6 +355,9 @@ func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 		n.Live = n.Node.Id != f.silent
 		if !n.Live {
 			n.SilentMs = 90_000
+		}
+		if f.stops && n.Node.State == pontoonpb.NodeState_NODE_LEAVING {
+			f.silent = n.Node.Id
 		}
 		for _, r := range f.ranges {
 			if r.Leader == n.Node.Id {

@@ -74,11 +74,13 @@ type removal struct {
 	ids   []uint64
 	// all are the nodes of the cluster.
 	all []*pontoonpb.NodeStanding
+	// unreachable tells for each node whether it was unreachable when it was last seen as a member.
+	unreachable map[uint64]bool
 }
 
 // newRemoval finds the nodes. It leaves out duplicates, and those that are removed already.
 func newRemoval(ctx context.Context, a *cli.Conn, out io.Writer, args []string) (*removal, error) {
-	r := &removal{a: a, out: out}
+	r := &removal{a: a, out: out, unreachable: map[uint64]bool{}}
 	for _, arg := range args {
 		n, p, err := getStanding(ctx, a, arg)
 		switch {
@@ -197,9 +199,27 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return r.emptied(ctx, replicas) }); err != nil {
 		return err
 	}
-	printLines(r.out, r.names()+r.pick(" was removed from the cluster. Its process exits, and you can delete its data.",
-		" were removed from the cluster. Their processes exit, and you can delete their data."))
+	r.printRemoved()
 	return nil
+}
+
+// printRemoved says whether the nodes' data is still needed. The leader eventually removes an unreachable node without
+// its audit files.
+func (r *removal) printRemoved() {
+	var uncopied []string
+	for _, id := range r.ids {
+		if r.unreachable[id] {
+			uncopied = append(uncopied, r.a.NodeName(id))
+		}
+	}
+	if len(uncopied) > 0 {
+		printLines(r.out, r.names()+r.pick(" was", " were")+" removed from the cluster.",
+			"Warning: keep the audit directory of "+strings.Join(uncopied, ", ")+", which became unreachable: it may have the only copy.")
+		return
+	}
+	printLines(r.out, r.names()+r.pick(" was removed from the cluster. Its process exits, and you can delete its data.",
+		" were removed from the cluster. Their processes exit, and you can delete their data."),
+		"A node keeps up to 256 MiB of removed nodes' audit files. To keep more, archive the audit directory first.")
 }
 
 // emptied reports how many of the nodes' initial replicas have moved away, and then whether the placement leader has
@@ -216,7 +236,10 @@ func (r *removal) emptied(ctx context.Context, first uint32) (cli.Stage, error) 
 			return cli.Stage{}, fmt.Errorf("decommissioning was cancelled: %s was returned to service", r.pick("the node", r.a.NodeName(id)))
 		}
 		left += now.GetReplicas()
-		removed = removed && now.GetNode().GetState() == pontoonpb.NodeState_NODE_GONE
+		if now.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE {
+			removed = false
+			r.unreachable[id] = !now.GetLive()
+		}
 	}
 	if left > 0 {
 		return withProgress(leftOver(left, first, "replica", "to move"), p.Rebalancing), nil
