@@ -205,6 +205,13 @@ func (s *story) checkSides(named [][]string, lastHasAll bool) {
 			side = &r.original
 		}
 		s.Dirs = dirs
+		s.Rewind = RewindIfNeeded
+		if r.withoutClaims && len(dirs) == 1 { // nothing may prove its last writes, and then salvage asks
+			_, _, err := save(s.Options)
+			if _, wouldDrop := errors.AsType[*DropError](err); wouldDrop {
+				s.Rewind = RewindNever
+			}
+		}
 		if missing := side.missing(s.salvage(s.t)); len(missing) > 0 && (lastHasAll || side == &r.copies) {
 			s.t.Errorf("the side %v of %v lacks its changes %q", dirs, named, missing)
 		}
