@@ -42,6 +42,11 @@ type Fence struct {
 	Revision ids.Revision
 }
 
+// merge returns a fence that holds if both do.
+func (f Fence) merge(other Fence) Fence {
+	return Fence{Version: max(f.Version, other.Version), Revision: max(f.Revision, other.Revision)}
+}
+
 // File is what one start of a node has recorded last.
 type File struct {
 	Incarnation uint64

@@ -133,3 +133,15 @@ func TestNodeWithEveryRangeAsksTwice(t *testing.T) {
 		t.Errorf("requests by round: %v, want %v", requests, want)
 	}
 }
+
+func TestFenceIsRequestedOncePerWrite(t *testing.T) {
+	replicas := []rangegroup.Status{
+		{Descriptor: &ids.Descriptor{ID: 1}, Leader: 1, MaxRevision: 7},
+		{Descriptor: &ids.Descriptor{ID: 2}, Leader: 1, MaxRevision: 6},
+	}
+	var f followers
+	got := []*ids.Descriptor{f.unfenced(replicas, 7), f.unfenced(replicas, 5), f.unfenced(replicas, 5)}
+	if want := []*ids.Descriptor{nil, replicas[0].Descriptor, nil}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}

@@ -21,6 +21,8 @@ type followers struct {
 	// raised says that the last round has raised the target of a node with every range. A leader's response may have been
 	// below the lock of a transaction that was still being resolved, so the next round asks once more.
 	raised bool
+	// fenceAsked is the newest write for which a fence was requested.
+	fenceAsked ids.Revision
 }
 
 // request identifies a request for a claim. If it fails, only a different one is worth sending at once.
@@ -47,6 +49,17 @@ func (f *followers) due(replicas []rangegroup.Status, current ids.Revision, hasE
 		}
 	}
 	return ranges
+}
+
+// unfenced returns the range with the newest write after a fence's revision, or nil. It does so once for each write. Log
+// entries carry claims but no fences, so only the leader can tell whether the write has followed a change to the users.
+func (f *followers) unfenced(replicas []rangegroup.Status, fenced ids.Revision) (newest *ids.Descriptor) {
+	for _, s := range replicas {
+		if s.Leader != 0 && s.MaxRevision > max(fenced, f.fenceAsked) {
+			newest, f.fenceAsked = s.Descriptor, s.MaxRevision
+		}
+	}
+	return newest
 }
 
 // coverUserSpace reports whether the replicas of user keys on one node have all of these keys.

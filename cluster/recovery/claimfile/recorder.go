@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"slices"
 	"sort"
+	"sync"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -40,23 +41,30 @@ type Recorder struct {
 	Ranges      *rangegroup.Host
 	Sequencer   rangegroup.Sequencer
 	Logger      *zap.Logger
-	// AskLeaders requests claims from the leaders of ranges, without waiting. The local replicas keep them.
-	AskLeaders func([]*ids.Descriptor)
+	// AskLeaders requests claims from the leaders of ranges, without waiting. The local replicas keep them. It also
+	// passes each one to got, from any goroutine.
+	AskLeaders func(ranges []*ids.Descriptor, got func(rangegroup.Claim))
 
 	followers followers
 	file      File
 	written   []byte
 	failing   bool // the last write has failed
+
+	mu struct {
+		sync.Mutex
+		heard Fence // from the leaders' claims, which a node also gets while it is cut off from the sequencer
+	}
 }
 
 // Run records claims until ctx ends, and once more then.
 func (r *Recorder) Run(ctx context.Context) {
-	var done Fence // all replicas had claimed its revision in the last round
+	var done Fence // all replicas had claimed its revision in the last round, and the file has it
 	for round := 0; clock.Rest(ctx, pauseMin+time.Duration(len(r.file.Claims))*pausePerReplica); round++ {
 		replicas := slices.DeleteFunc(r.Ranges.Statuses(), func(s rangegroup.Status) bool {
 			return !ids.UserSpace.Covers(s.Descriptor.Span)
 		})
 		epoch, now := r.Sequencer.Known(), r.fence()
+		unfenced := r.followers.unfenced(replicas, now.Revision)
 		for _, s := range replicas { // a node that serves no requests hears from the sequencer only once in several rounds
 			now.Revision = max(now.Revision, s.MaxRevision)
 		}
@@ -65,11 +73,16 @@ func (r *Recorder) Run(ctx context.Context) {
 		}
 		hasEveryRange := coverUserSpace(replicas)
 		behind := slices.DeleteFunc(replicas, func(s rangegroup.Status) bool { return s.Resolved == now.Revision })
-		r.AskLeaders(r.followers.due(behind, now.Revision, hasEveryRange))
+		due := r.followers.due(behind, now.Revision, hasEveryRange)
+		if unfenced != nil && !slices.Contains(due, unfenced) {
+			due = append(due, unfenced)
+		}
+		r.AskLeaders(due, r.hear)
 		r.confirm(ctx, behind)
 		r.record(epoch)
 		done = Fence{}
-		if len(behind) == 0 && !r.failing {
+		fenced := r.file.Fences[len(r.file.Fences)-1] == now // otherwise a later round records the response
+		if len(behind) == 0 && fenced && !r.failing {
 			done = now
 		}
 	}
@@ -122,12 +135,21 @@ func (r *Recorder) update(f *File) {
 
 func (r *Recorder) fence() Fence {
 	current := r.Sequencer.Current() // first: whoever sees a revision also sees the version that came with it
-	return Fence{Version: r.Sequencer.AuthBar(), Revision: current}
+	own := Fence{Version: r.Sequencer.AuthBar(), Revision: current}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return own.merge(r.mu.heard)
+}
+
+func (r *Recorder) hear(c rangegroup.Claim) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.mu.heard = r.mu.heard.merge(Fence{Version: c.Fence, Revision: c.Revision})
 }
 
 func (f *File) addFence(now Fence) {
 	if n := len(f.Fences); n > 0 && f.Fences[n-1].Version == now.Version {
-		f.Fences[n-1] = now
+		f.Fences[n-1] = f.Fences[n-1].merge(now)
 		return
 	}
 	if len(f.Fences) == fencesMax {

@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cluster/recovery/claimfile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
@@ -57,16 +58,24 @@ func Readmit(data *storage.Engine, placement ids.NodeID) error {
 func claimRecorder(n *Node) *claimfile.Recorder {
 	return &claimfile.Recorder{
 		FS: n.cfg.disk(), Dir: n.cfg.EngineDir(), Incarnation: n.incarnation, Ranges: n.ranges, Sequencer: n.client, Logger: n.log,
-		AskLeaders: func(ranges []*ids.Descriptor) { askForClaims(n.frontend.client, ranges) },
+		AskLeaders: func(ranges []*ids.Descriptor, got func(rangegroup.Claim)) {
+			askForClaims(n.frontend.client, ranges, got)
+		},
 	}
 }
 
 // askForClaims repeats a failed request once, because a node that serves no clients may have cached a former leader.
-func askForClaims(client *router.Client, ranges []*ids.Descriptor) {
+func askForClaims(client *router.Client, ranges []*ids.Descriptor, got func(rangegroup.Claim)) {
+	deliver := func(response *router.Claimed) {
+		if response.Err == nil {
+			got(response.Claim)
+		}
+	}
 	client.Claims(ranges, func(first *router.Claimed) {
 		if moved := new(ids.NotLeaderError); errors.As(first.Err, &moved) {
-			client.Claims([]*ids.Descriptor{first.Range}, func(*router.Claimed) {})
+			client.Claims([]*ids.Descriptor{first.Range}, deliver)
 		}
+		deliver(first)
 	})
 }
 

@@ -15,7 +15,9 @@ import (
 	"github.com/pontoon-kv/pontoon/cluster/recovery"
 	"github.com/pontoon-kv/pontoon/cluster/recovery/claimfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -238,6 +240,64 @@ func TestKeysAreNotNewerThanUsers(t *testing.T) {
 			t.Errorf("auth is enabled: %v; keys: %v", s.content.Auth.Enabled, s.keys)
 		}
 	})
+}
+
+// unrelayed is a transport that does not relay around broken links.
+type unrelayed struct{ node.PeerTransport }
+
+func (u unrelayed) Handle(m transport.Method, h transport.Handler) {
+	if m != transport.MethodRelay && m != transport.MethodRelayBulk {
+		u.PeerTransport.Handle(m, h)
+	}
+}
+
+func withoutRelays(cfg *node.Config) {
+	join := cfg.Transport
+	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
+		direct, err := join(p)
+		return unrelayed{direct}, err
+	}
+}
+
+// The survivor is cut off from the sequencer, but follows a range that another node leads. With only one range, the log
+// brings all the claims that it needs.
+func TestFenceComesFromLeaders(t *testing.T) {
+	for _, changeLost := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			configure := func(cfg *node.Config) {
+				cfg.InitialSplits = nil
+				cfg.Clock = clock.NewVirtual(1, time.Hour) // a revocation waits out the promises to an unreachable node
+			}
+			c, o := startLed(t, 3, configure, withoutRelays), &oracle{}
+			c.nodes[0].Transfer(c.rangeOf(t, "k1"), c.nodes[1].ID())
+			users, ctx := c.nodes[0].Auth(), auth.AsNode(t.Context())
+			addRoot(t, users)
+			_, err := users.UserAdd(ctx, &pb.AuthUserAddRequest{Name: "leaver", Password: "secret"})
+			must(t, err)
+			time.Sleep(time.Second)
+			c.net.Cut(c.nodes[0].ID(), c.nodes[2].ID())
+			c.net.Cut(c.nodes[2].ID(), c.nodes[0].ID())
+			o.write(t, c.nodes[1], "k1")
+			public := o.last
+			time.Sleep(threeRounds)
+			if changeLost {
+				_, err = users.UserDelete(ctx, &pb.AuthUserDeleteRequest{Name: "leaver"})
+				must(t, err)
+			}
+			o.write(t, c.nodes[1], "k1/secret")
+			time.Sleep(threeRounds)
+			m := c.lastLeft()
+			if !changeLost {
+				o.checkNothingLost(t, m)
+				return
+			}
+			m.Rewind = RewindToConsistent
+			s := m.salvage(t)
+			if o.check(t, s, public); s.keys["k1/secret"] > 0 {
+				t.Errorf("the deleted user can read %v", s.keys)
+			}
+		})
+	}
 }
 
 // The survivor has recorded only the fence after a change to the users, as if it had run 0.8.0 until then.
