@@ -74,7 +74,7 @@ func (r *Recorder) Run(ctx context.Context) {
 		hasEveryRange := coverUserSpace(replicas)
 		behind := slices.DeleteFunc(replicas, func(s rangegroup.Status) bool { return s.Resolved == now.Revision })
 		due := r.followers.due(behind, now.Revision, hasEveryRange)
-		if unfenced != nil && !slices.Contains(due, unfenced) {
+		if hasEveryRange && unfenced != nil && !slices.Contains(due, unfenced) {
 			due = append(due, unfenced)
 		}
 		r.AskLeaders(due, r.hear)
