@@ -82,6 +82,8 @@ func refusalReason(err error) string {
 		return "a range has no replica"
 	case errors.Is(err, salvage.ErrCompacted):
 		return "the revision is compacted"
+	case errors.Is(err, salvage.ErrStaleUsers):
+		return "the users lack a change"
 	case errors.As(err, &drop):
 		return "it would drop writes"
 	}
