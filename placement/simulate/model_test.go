@@ -195,7 +195,7 @@ func TestInvalidLoad(t *testing.T) {
 		good + "workload: [{for: 1m}]":                           "workload[0]: the load would not change",
 		good + "workload: [{factor: 2, every: 1m}]":              "add for",
 		good + "workload: [{factor: 2, random: true}]":           "invalid every",
-		good + "workload: [{factor: 2, for: 2m-1m}]":             "line 4: workload[0].for: invalid duration",
+		good + "workload: [{factor: 2, for: 2m-1m}]":             `invalid duration "2m-1m"`,
 		good + "workload: [{daily: 2}]":                          "expected 0% to 100%",
 		good + "workload: [{factor: 2, prefixes: [/b/]}]":        `no directory has the prefix "/b/"`,
 		good + "events: [{busy: {nodes: 1}}]":                    "requires the CPUs",
