@@ -57,7 +57,7 @@ type NewerError struct{ Revision ids.Revision }
 func (e *NewerError) Error() string {
 	return fmt.Sprintf("the backup of revision %d is newer than the data from which this cluster was forced. If the original "+
 		"cluster is still running, remove the schedule here with pontoon backup schedule --off. Otherwise restore that backup, "+
-		"or supersede it: run pontoon backup schedule for this location again, or pontoon backup create --full", e.Revision)
+		"or supersede it: run pontoon backup schedule for this location again (without --name), or pontoon backup create --full", e.Revision)
 }
 
 var errYielding = errors.New("this cluster was forced from one that may still be running, and a backup would lock that one " +

@@ -104,7 +104,7 @@ func (d *DataDir) forceNewCluster(ctx context.Context) error {
 	if d.Salvage == nil {
 		return flagerr.Invalid("force-new-cluster", "is not supported without Config.Salvage")
 	}
-	d.Logger.Warn("forcing a new cluster of this member alone: writes that it has not received are lost; " +
+	d.Logger.Warn("forcing a new cluster of this member alone: writes that it has not received, or cannot prove complete, are lost; " +
 		"remove --force-new-cluster before you add members")
 	err = Replace(d.DataDir, d.Logger, func(staging string) error {
 		file, lastWrite, err := d.salvageOwn(ctx, staging)

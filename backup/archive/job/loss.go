@@ -27,7 +27,7 @@ type Loss struct {
 }
 
 // LossRemedy says how to accept a loss.
-const LossRemedy = "to accept the loss, run pontoon backup schedule for this location again, or pontoon backup create --full"
+const LossRemedy = "to accept the loss, run pontoon backup schedule for this location again (without --name), or pontoon backup create --full"
 
 // byOperator reports whether an operator has set a schedule, which may be nil.
 func (s *Schedule) byOperator() bool { return s != nil && !s.Unattended }

@@ -25,7 +25,7 @@ func newCutCommand() *cobra.Command {
 		Use:   "cut NAME…",
 		Short: "Apply the source's last changes and open the prefix",
 		Long: `Compare all keys and rehearse the pause. Then stop the source, apply and compare its last changes, start the leases'
-TTLs, and open the prefix for writes. Several adoptions are cut together or not at all.
+TTLs, and open the prefix to clients. Several adoptions are cut together or not at all.
 A failed cut reopens the source, unless clients may have moved. An interrupted cut can be repeated.`,
 		Example: "  pontoon adopt cut blue blue-events --stop-source\n  pontoon adopt cut green --writers-stopped",
 		RunE: func(cmd *cobra.Command, names []string) error {

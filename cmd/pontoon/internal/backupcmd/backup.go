@@ -98,7 +98,7 @@ encrypted for the same recipients.`,
 	o.ConnOptions.Register(cmd.Flags())
 	cli.AcceptYes(cmd)
 	cmd.Flags().BoolVar(&o.NoWait, "no-wait", false, "start the backup and exit without waiting for it to finish")
-	cmd.Flags().BoolVar(&ask.Full, "full", false, "create a full backup, so that older backups can be pruned")
+	cmd.Flags().BoolVar(&ask.Full, "full", false, "create a full backup, so that older ones can be pruned; it also accepts that backups were lost")
 	encryptionFlags(cmd, &ask.Recipients, &ask.Plaintext)
 	return cmd
 }

@@ -35,7 +35,7 @@ func newSalvageCommand() *cobra.Command {
 The command reports which data may be missing, then writes the file. It does not modify the directories: it works
 on copies, which share large files with the originals when they are on the same file system.
 
-A range loses no acknowledged write if the directories contain a quorum of its replicas. If the lost nodes can
+No acknowledged write is lost if the directories contain a quorum of every range's replicas. If the lost nodes can
 still be started, start them instead. If the surviving nodes are still running, see pontoon range recover.
 
 The file has the state of one revision. If a range without quorum may lack writes, that can mean dropping the later

@@ -107,7 +107,7 @@ func NewRestoreCommand() *cobra.Command {
 		Long: `Create a member's data directory from a snapshot file. The flags match those of etcdutl snapshot restore.
 
 Run this command for every member, with the same file and --initial-cluster. The membership is stored in the
-directory, so the server ignores its own --initial-cluster flags.`,
+directory, so the server ignores its own --initial-cluster.`,
 		Example: `  pontoon snapshot restore backup.db --name n1 --data-dir /var/lib/pontoon \
     --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380 \
     --bump-revision 1000000000000 --mark-compacted`,
