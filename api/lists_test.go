@@ -58,7 +58,7 @@ func TestWrongEstimate(t *testing.T) {
 		if size := int64(keys * mib / 16); expected < size*3/4 || expected > size*5/4 {
 			t.Errorf("another list of the span is expected to have %d bytes, not %d", expected, size)
 		}
-		n.services.sizes.span = nil // as for ranges without a replica here
+		n.services.sizes.span = func(ids.Span) int64 { return 0 } // as for ranges without a replica here
 		list(other)
 		if again := read(lists, other); again > lists*keys*5/4 {
 			t.Errorf("without an estimate, %d lists of %d keys have read %d", lists, keys, again)

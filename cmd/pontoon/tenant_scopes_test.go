@@ -385,6 +385,12 @@ func TestSalvageKeepsTenants(t *testing.T) {
 		h.must(tenants.TenantRaiseStart(t.Context(), &pontoonpb.TenantRaiseStartRequest{Prefix: blue.Prefix, Created: blue.Created, Start: idle.Created}))
 	}, "--data-dir="+dir, "--splits=1") // an idle range would hold the rewind back
 	stores, _ := filepath.Glob(filepath.Join(dir, "*", "placement"))
+	claims, _ := filepath.Glob(filepath.Join(dir, "*", "data", "CLAIMS-*"))
+	for _, path := range claims { // they would prove the start of the newest tenant, so that a rewind keeps it
+		if err := os.Remove(path); err != nil {
+			t.Fatal(err)
+		}
+	}
 	for _, flag := range []string{"--rewind", "--rewind=false"} {
 		file := filepath.Join(t.TempDir(), "f")
 		if run([]string{"salvage", filepath.Dir(stores[0]), flag, "--yes", "--out", file}, strings.NewReader(""), t.Output(), t.Output()) != 0 {

@@ -225,7 +225,7 @@ func TestReleaseHeldLeases(t *testing.T) {
 		for i := 1; i <= 4; i++ {
 			c.PowerOff(i)
 		}
-		c.HealNetwork()
+		c.Heal()
 		c.AwaitReady(time.Minute)
 		expect(2, 600)
 		expect(3, gate.HeldTTLMin+1) // another adoption's

@@ -93,7 +93,7 @@ func newFlipWorld(t *testing.T, seed uint64, nodes, valueBytes int, observers ..
 	for i := range 3 * flipKeys {
 		w.rev = mustPut(t, w.Cluster, 1, flipKey(i%3, i/3), string(w.value(i%3, i/3)))
 	}
-	time.Sleep(time.Second)
+	time.Sleep(30 * time.Second) // a replica that moves after the defragmentation may have its values only in memory
 	w.defragment()
 	return w
 }

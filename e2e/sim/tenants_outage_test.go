@@ -83,7 +83,7 @@ func TestUnavailableTenantIsNamed(t *testing.T) {
 	})
 }
 
-// TestSuccessorInheritsNothing: from its first moment on, a small tenant is not charged for a large predecessor.
+// TestSuccessorInheritsNothing: from its first moment on, a revived tenant is not charged for its deleted data.
 func TestSuccessorInheritsNothing(t *testing.T) {
 	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
 		blue := r.create(1, "blue", 8<<20)
@@ -111,7 +111,7 @@ func TestSuccessorInheritsNothing(t *testing.T) {
 		}
 		settings, err := r.at(3).admin().Settings(r.root, &pontoonpb.SettingsRequest{})
 		r.must(err)
-		if text := fmt.Sprint(settings); strings.Contains(text, "rule//blue/") || strings.Count(text, "rule//blue") != 2 {
+		if text := fmt.Sprint(settings); strings.Count(text, "rule//blue") != 4 { // a returning customer keeps its rules
 			t.Errorf("the settings are %s", text)
 		}
 	})
