@@ -43,12 +43,13 @@ func newEarlyCluster(t *testing.T, opt Options) (c *Cluster, counter func(name s
 // an unknown outcome.
 func TestDeposedSequencerProposesEarly(t *testing.T) {
 	// Node 1 takes its leaderships back after a few seconds, so the schedule starts over if split votes delay the successor.
-	for range 30 {
-		if deposeAndPropose(t) || t.Failed() {
+	// It also does, at another phase, if node 1's periodic renewal of its claims reveals the successor before the put.
+	for attempt := range 30 {
+		if deposeAndPropose(t, time.Duration(attempt)*330*time.Millisecond) || t.Failed() {
 			return
 		}
 	}
-	t.Error("no successor was ever elected in time")
+	t.Error("the deposed sequencer never proposed early and reloaded")
 }
 
 // withoutClaims drops requests for claims while silent is set. Idle followers send them in the background.
@@ -65,7 +66,7 @@ func (t withoutClaims) Go(ctx context.Context, to ids.NodeID, m transport.Method
 	t.PeerTransport.Go(ctx, to, m, payload, done)
 }
 
-func deposeAndPropose(t *testing.T) (elected bool) {
+func deposeAndPropose(t *testing.T, phase time.Duration) (reloaded bool) {
 	bubble(t, func(t *testing.T) {
 		regs := map[int]*prometheus.Registry{2: prometheus.NewRegistry(), 3: prometheus.NewRegistry()}
 		var silent atomic.Bool
@@ -76,7 +77,7 @@ func deposeAndPropose(t *testing.T) (elected bool) {
 				return withoutClaims{t, &silent}, err
 			}
 		}})
-		time.Sleep(5 * time.Second) // until all followers have claims, since asking for them would reveal the successor
+		time.Sleep(5*time.Second + phase) // until all followers have claims, since asking for them would reveal the successor
 		c.Transfer(RangeID(2), 2)
 		c.Transfer(RangeID(3), 3)
 		time.Sleep(10 * roundTrip)
@@ -87,8 +88,6 @@ func deposeAndPropose(t *testing.T) (elected bool) {
 		if metric(t, regs[2], "pontoon_sequencer_serving")+metric(t, regs[3], "pontoon_sequencer_serving") == 0 {
 			return
 		}
-		elected = true
-		time.Sleep(time.Second)
 		began := time.Now()
 		newer := max(mustPut(t, c, 2, Key(Keys/2), "by the successor"), mustPut(t, c, 3, Key(Keys-1), "by the successor"))
 		if took := time.Since(began); took > time.Second {
@@ -98,13 +97,15 @@ func deposeAndPropose(t *testing.T) (elected bool) {
 		if revision, err := put(c, 1, Key(0), "numbered twice"); err != nil || revision <= newer {
 			t.Errorf("the put began after revision %d, and returned %d, %v", newer, revision, err)
 		}
-		if counter("reloads_total") != 1 {
-			t.Errorf("%v reloads, expected 1", counter("reloads_total"))
+		reloads := counter("reloads_total")
+		if reloads > 1 {
+			t.Errorf("%v reloads, expected 1", reloads)
 		}
+		reloaded = reloads == 1
 		silent.Store(false)
 		heal()
 	})
-	return elected
+	return reloaded
 }
 
 // TestEarlyEntries counts the round trips of a put at the sequencer's node.
