@@ -111,7 +111,7 @@ type Store interface {
 type PlacementAdmin interface {
 	admin.Overviews
 	// Plan asks the placement leader which steps it would take. Every reply also has the nodes, the jobs and
-	// the steps under way.
+	// the steps in progress.
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
 	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
@@ -173,7 +173,7 @@ type Config struct {
 	// ElectionTimeout (default 1 s) scales the timeouts. A client request may take 5 s and two election
 	// timeouts.
 	ElectionTimeout time.Duration
-	// InFlightMax bounds the client requests under way, and InFlightBytes the bytes of writes among them. 0:
+	// InFlightMax bounds the client requests in flight, and InFlightBytes the bytes of writes among them. 0:
 	// only Deps.Memory does. Further requests get etcd's "too many requests".
 	InFlightMax   int64
 	InFlightBytes int64

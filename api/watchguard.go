@@ -22,7 +22,7 @@ func (services WatchGuard) Client(ctx context.Context) watch.Client {
 	return watcher{Watcher: svc.guard.Watcher(ctx), ctx: ctx, adoptions: svc.adoptions}
 }
 
-// Permit implements watch.Guard. It records refusals itself, because the stream goes on after one.
+// Permit implements watch.Guard. It records refusals itself, because the stream continues after one.
 func (services WatchGuard) Permit(ctx context.Context, key, rangeEnd []byte) error {
 	svc := services()
 	err := svc.guard.PermitWatch(ctx, key, rangeEnd)

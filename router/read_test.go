@@ -20,7 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The freshness rule: if a reader arrives while a confirm call is under way, it must not use that call's
+// The freshness rule: if a reader arrives while a confirm call is in flight, it must not use that call's
 // claim. The leader may have made the claim before a write that completed before the reader arrived.
 func TestReaderNeverUsesAnEarlierClaim(t *testing.T) {
 	for _, where := range []struct {

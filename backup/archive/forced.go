@@ -19,7 +19,7 @@ import (
 // predecessorSetting holds a predecessor as JSON.
 const predecessorSetting = "backup/predecessor"
 
-// predecessor is what a forced cluster knows of the cluster that it was forced from. The zero value is none.
+// predecessor is what a forced cluster knows of the cluster that it was forced from. The zero value means no predecessor.
 type predecessor struct {
 	Origins []string `json:"origins"` // as in evidence, of this predecessor and its own
 	Tokens  []string `json:"tokens"`  // of the last backups that the surviving member had heard of

@@ -135,7 +135,7 @@ func countTargets(endpoints []endpoint) int {
 	return len(targets)
 }
 
-// override returns the change of flags with which a bootstrap goes on without the absent nodes. No count helps if nothing
+// override returns the change of flags with which a bootstrap proceeds without the absent nodes. No count helps if nothing
 // responds, as with a load balancer that leads only to ready nodes.
 func (s *survivorSearch) override() string {
 	if s.present == 0 {

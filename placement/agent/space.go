@@ -14,8 +14,8 @@ import (
 // A node counts as full in two cases: its data reach the quota, or the free space of its disk falls below a
 // reserve. The engine needs this reserve to flush and to compact, and so to free the space of deleted data.
 //
-// The routers of all nodes refuse requests that add data to a range with a replica on a full node
-// (api/space.go). Requests under way are completed. Deletes, compactions and moves of replicas to other
+// All nodes refuse requests that add data to a range with a replica on a full node
+// (api/space.go). Requests in flight are completed. Deletes, compactions and moves of replicas to other
 // nodes go on in the reserve.
 
 // measureSpace finds out whether this node is full, from the free space and the capacity of its disk. It
