@@ -49,6 +49,8 @@ func (noEvents) Floor() ids.Revision { return 0 }
 
 func (noEvents) NoteAnswered(ids.Revision) {}
 
+func (noEvents) Refresh(context.Context) {}
+
 func (s noEvents) Current() ids.Revision { return s.fakeBook.Current() }
 
 func (s noEvents) Confirm(ctx context.Context) (current, floor ids.Revision, err error) {

@@ -28,8 +28,8 @@ type maintenanceServer struct {
 // Status implements etcdserverpb.MaintenanceServer.
 func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	svc := s.svc
+	header := svc.freshHeader(ctx)
 	raft := svc.cluster.Raft()
-	header := svc.header()
 	index := svc.logIndex(ctx, header)
 	resp := &pb.StatusResponse{
 		Header:           header,
@@ -71,7 +71,7 @@ func (svc *Services) logIndex(ctx context.Context, h *pb.ResponseHeader) uint64 
 // with its cause. A request to disarm NOSPACE succeeds, because etcd's users send one after a compaction.
 // Here that alarm ends by itself.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-	resp := &pb.AlarmResponse{Header: s.svc.header()}
+	resp := &pb.AlarmResponse{Header: s.svc.freshHeader(ctx)}
 	raised := currentAlarms(ctx, s.svc)
 	match := func(a *pb.AlarmMember) bool {
 		return (r.MemberID == 0 || r.MemberID == a.MemberID) && (r.Alarm == pb.AlarmType_NONE || r.Alarm == a.Alarm)

@@ -200,6 +200,13 @@ func (svc *Services) header() *pb.ResponseHeader {
 	return h
 }
 
+// freshHeader is header for a request that learns no revision by itself. While the node has quorum, its revision
+// includes every completed write, because clients read or watch at it.
+func (svc *Services) freshHeader(ctx context.Context) *pb.ResponseHeader {
+	svc.client.Refresh(ctx)
+	return svc.header()
+}
+
 const (
 	// servedMax bounds the reads that this node serves for others. They wait for disks and claims. If there
 	// are more than this, they would only wait.

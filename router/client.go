@@ -2,6 +2,7 @@ package router
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"runtime"
 	"time"
@@ -129,6 +130,26 @@ func (c *Client) Compacted() ids.Revision { return ids.Revision(c.seen.floor.Loa
 
 // Known returns the greatest revision that this node has heard of, or sent in a response.
 func (c *Client) Known() int64 { return max(c.seen.revision.Load(), int64(c.sequencer.Current()), 1) }
+
+const (
+	// refreshBudget is how long Refresh waits for the sequencer.
+	refreshBudget = 200 * time.Millisecond
+	// leaderlessAfter is the number of election timeouts without a response after which the sequencer counts as gone.
+	leaderlessAfter = 2
+)
+
+// Refresh raises Known to the revision of every write that completed before the call. An idle node would otherwise
+// hear of the writes at other nodes only with the sequencer's next keep-alive.
+//
+// Its callers must also respond without quorum, so it gives up after refreshBudget, or at once if the sequencer is gone.
+func (c *Client) Refresh(ctx context.Context) {
+	if c.sequencer.Silent() > leaderlessAfter*c.cfg.ElectionTimeout {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, refreshBudget)
+	defer cancel()
+	_, _, _ = c.sequencer.Confirm(ctx) // a response raises the sequencer's Current
+}
 
 // metrics measure the work between requests and ranges.
 type metrics struct {

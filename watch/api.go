@@ -115,6 +115,8 @@ type Source interface {
 	// Confirm makes an exchange that begins after the call. It returns the current revision and the
 	// compaction floor.
 	Confirm(ctx context.Context) (current, floor ids.Revision, err error)
+	// Refresh brings Current and Floor up to date. It gives up soon if the sequencer does not respond.
+	Refresh(ctx context.Context)
 	// Current is the greatest revision that this node knows.
 	Current() ids.Revision
 	// Floor is the greatest compaction floor that this node knows.

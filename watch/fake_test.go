@@ -866,6 +866,9 @@ func (c *fakeCluster) Confirm(ctx context.Context) (current, floor ids.Revision,
 	return c.current, c.floor, ctx.Err()
 }
 
+// Refresh implements Source. The fake's revision is always up to date.
+func (c *fakeCluster) Refresh(context.Context) {}
+
 // Current implements Source.
 func (c *fakeCluster) Current() ids.Revision {
 	c.mu.Lock()

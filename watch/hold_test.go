@@ -459,8 +459,7 @@ func (s *exchanges) Confirm(ctx context.Context) (current, floor ids.Revision, e
 	return s.fakeCluster.Confirm(ctx)
 }
 
-// TestExchangeForPermission: creating a watcher takes an exchange if clients need permission. Requests that
-// come together share it.
+// TestExchangeForPermission: a watcher of history cannot do without an exchange if clients need permission.
 func TestExchangeForPermission(t *testing.T) {
 	r, src := newRights(), &exchanges{}
 	wrap := func(c *fakeCluster) Source { src.fakeCluster = c; return src }

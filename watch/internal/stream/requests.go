@@ -96,7 +96,7 @@ func (st *Stream) receive() error {
 		st.mu.taking = true
 		st.mu.Unlock()
 		switch {
-		case begin && !st.asks(req):
+		case begin && !asks(req):
 			if err := st.takeAll(); err != nil {
 				return err
 			}
@@ -115,14 +115,8 @@ func (st *Stream) receive() error {
 
 // asks reports whether handling a request has to wait for the sequencer. If so, further requests are received
 // meanwhile.
-func (st *Stream) asks(req *pb.WatchRequest) bool {
-	switch r := req.RequestUnion.(type) {
-	case *pb.WatchRequest_CreateRequest:
-		return r.CreateRequest != nil && (beginsAbove(r.CreateRequest, st.srv.cfg.Source.Current()) || st.srv.guarded())
-	case *pb.WatchRequest_ProgressRequest:
-		return true
-	}
-	return false
+func asks(req *pb.WatchRequest) bool {
+	return req.GetCreateRequest() != nil || req.GetProgressRequest() != nil
 }
 
 // beginsAbove reports whether a watch starts now (StartRevision is 0) or after known+1, where known is the newest
@@ -186,7 +180,16 @@ func (st *Stream) take(req *pb.WatchRequest, x *exchange) error {
 // they can share it.
 type exchange struct {
 	done           bool
+	refreshed      bool // an exchange was tried for a request that can do without one
 	current, floor ids.Revision
+}
+
+// refresh brings the revision that this node knows up to date, if the sequencer responds soon.
+func (st *Stream) refresh(x *exchange) {
+	if !x.done && !x.refreshed {
+		x.refreshed = true
+		st.srv.cfg.Source.Refresh(st.ctx)
+	}
 }
 
 // confirm makes the exchange, unless it was made already. It retries until the sequencer answers or the
@@ -259,14 +262,19 @@ func (st *Stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange
 			w.Flags |= atTenantFloor
 		}
 	}
+	// The header of the response includes every write that completed before the request. A client that names no
+	// revision resumes from it, so it waits for quorum, as does one that knows a later revision than this node.
+	// The others get their history without quorum too. They wait before they are admitted, because the stream's
+	// progress waits for all admitted watchers.
+	needsQuorum := beginsAbove(req, st.srv.cfg.Source.Current())
+	if !needsQuorum {
+		st.refresh(x)
+	}
 	if reason := st.admit(w, key, end); reason != "" {
 		return st.refuse(reason)
 	}
-	// A client that names no revision resumes from the revision of this answer. So it has to include
-	// everything that completed before the request. For other clients the revision that this node knows is
-	// enough, unless the client knows a later one.
 	current, floor := st.srv.cfg.Source.Current(), st.srv.cfg.Source.Floor()
-	if beginsAbove(req, current) {
+	if needsQuorum {
 		if err := st.confirm(x); err != nil {
 			return err
 		}

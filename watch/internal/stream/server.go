@@ -24,6 +24,7 @@ import (
 // Source is the part of watch.Source that streams need.
 type Source interface {
 	Confirm(ctx context.Context) (current, floor ids.Revision, err error)
+	Refresh(ctx context.Context)
 	Current() ids.Revision
 	Floor() ids.Revision
 	NoteAnswered(header ids.Revision)
