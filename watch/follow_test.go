@@ -16,6 +16,7 @@ import (
 type remoteWrites struct {
 	*fakeCluster
 	known, confirms atomic.Int64
+	refreshTakes    time.Duration
 }
 
 func (s *remoteWrites) Current() ids.Revision { return ids.Revision(max(s.known.Load(), 1)) }
@@ -25,6 +26,11 @@ func (s *remoteWrites) Confirm(ctx context.Context) (current, floor ids.Revision
 	s.confirms.Add(1)
 	s.known.Store(int64(current))
 	return current, floor, err
+}
+
+func (s *remoteWrites) Refresh(ctx context.Context) {
+	time.Sleep(s.refreshTakes)
+	_, _, _ = s.Confirm(ctx)
 }
 
 func (s *remoteWrites) wrap(c *fakeCluster) Source {
@@ -42,6 +48,70 @@ func (s *service) wantSoon(form string) {
 	}
 }
 
+// askRepeatedly makes the stream follow. It requests progress at the current revision, and after each of some writes.
+func (s *service) askRepeatedly() {
+	s.t.Helper()
+	for i := range follow.RequestsMin {
+		if i > 0 {
+			s.put("z", "1")
+		}
+		s.progress()
+		s.want(fmt.Sprint("-1 @", s.c.Current()))
+	}
+}
+
+// Kubernetes' storage tests expect a watcher to stay at the revision of its first or second progress request.
+func TestFewRequestsGetOnlyTheirResponses(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		s.create(&pb.WatchCreateRequest{Key: []byte("a"), ProgressNotify: true})
+		s.want("0 @1 created")
+		for range follow.RequestsMin - 1 {
+			revision := s.put("x", "1")
+			for range 3 { // the client repeats its request
+				s.progress()
+				s.want(fmt.Sprint("-1 @", revision))
+			}
+		}
+		s.put("x", "1")
+		s.wantNothing()
+	})
+}
+
+func TestCreatedIncludesRemoteWrites(t *testing.T) {
+	var src remoteWrites
+	withSource(t, Config{}, src.wrap, func(s *service) {
+		for id := range 3 {
+			revision := s.put("x", "1")
+			s.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: int64(revision)})
+			s.want(fmt.Sprintf("%d @%d created", id, revision))
+		}
+	})
+}
+
+// While a creation waits for the sequencer, the stream's other watchers get their events. The creations that arrive
+// meanwhile wait only once more.
+func TestCreationWaitsAlone(t *testing.T) {
+	const creations = 10
+	src := remoteWrites{refreshTakes: 200 * time.Millisecond}
+	withSource(t, Config{}, src.wrap, func(s *service) {
+		s.create(&pb.WatchCreateRequest{Key: []byte("a")})
+		s.want("0 @1 created")
+		time.Sleep(time.Second)
+		begun := time.Now()
+		for range creations {
+			s.create(&pb.WatchCreateRequest{Key: []byte("b"), StartRevision: 1})
+		}
+		s.put("a", "1")
+		s.wantSoon("0 @2 a@2=1")
+		for id := 1; id <= creations; id++ {
+			s.want(fmt.Sprint(id, " @2 created"))
+		}
+		if took := time.Since(begun); took >= 3*src.refreshTakes {
+			t.Errorf("%d creations took %v, want at most two exchanges of %v", creations, took, src.refreshTakes)
+		}
+	})
+}
+
 func TestProgressFollowsRequest(t *testing.T) {
 	var src remoteWrites
 	withSource(t, Config{}, src.wrap, func(s *service) {
@@ -52,8 +122,7 @@ func TestProgressFollowsRequest(t *testing.T) {
 		s.put("x", "1")
 		s.wantNothing() // nobody waits yet
 
-		s.progress()
-		s.want("-1 @2")
+		s.askRepeatedly()
 		for range 10 {
 			time.Sleep(follow.Period / 20) // nothing is sent while the store is idle
 			s.wantSoon(fmt.Sprint("0 @", s.put("x", "1")))
@@ -74,8 +143,7 @@ func TestProgressFollowsOnlyNotifiableWatchers(t *testing.T) {
 	withSource(t, Config{}, src.wrap, func(s *service) {
 		s.create(&pb.WatchCreateRequest{Key: []byte("a")})
 		s.want("0 @1 created")
-		s.progress()
-		s.want("-1 @1")
+		s.askRepeatedly()
 		confirms := src.confirms.Load()
 		s.put("x", "1")
 		s.wantNothing()
@@ -92,10 +160,14 @@ func TestProgressFollowsUnansweredRequest(t *testing.T) {
 		s.create(&pb.WatchCreateRequest{Key: []byte("a"), ProgressNotify: true, StartRevision: 100})
 		s.want("1 @1 created")
 		time.Sleep(time.Second)
-		s.progress() // the watcher that starts in the future prevents a response
-		s.wantSoon("0 @1")
+		for range follow.RequestsMin {
+			time.Sleep(follow.Period / 10)
+			s.put("x", "1")
+			s.progress() // the watcher that starts in the future prevents a response
+		}
+		s.wantSoon("0 @4")
 		s.put("x", "1")
-		s.wantSoon("0 @2")
+		s.wantSoon("0 @5")
 		s.wantNothing()
 	})
 }
@@ -107,18 +179,17 @@ func TestFollowingNeverOvertakesEvent(t *testing.T) {
 		s.want("0 @1 created")
 		s.create(&pb.WatchCreateRequest{Key: []byte("a2"), ProgressNotify: true})
 		s.want("1 @1 created")
-		s.progress()
-		s.want("-1 @1")
+		s.askRepeatedly()
 		s.setLeaderless(1, true)
 		s.put("a", "1")
-		s.wantSoon("1 @2")
+		s.wantSoon("1 @4")
 		time.Sleep(follow.Period / 2)
 		s.put("a3", "1")
-		s.wantSoon("1 @3")
+		s.wantSoon("1 @5")
 		s.wantNothing()
 		s.setLeaderless(1, false)
-		s.wantEvents("0", "a@2=1 a3@3=1")
-		s.want("0 @3")
+		s.wantEvents("0", "a@4=1 a3@5=1")
+		s.want("0 @5")
 	}, "m")
 }
 
@@ -129,8 +200,11 @@ func TestFollowingPausedClient(t *testing.T) {
 		defer func() { paused.cancel(); <-paused.ended }()
 		paused.create(&pb.WatchCreateRequest{Key: []byte("a"), ProgressNotify: true})
 		<-paused.resps
-		paused.progress()
-		<-paused.resps
+		for range follow.RequestsMin {
+			s.put("x", "1")
+			paused.progress()
+			<-paused.resps
+		}
 		var last ids.Revision
 		for range 50 {
 			last = s.put("x", "1")

@@ -10,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestProgressFollowsOnEveryNode: after one progress request, a watcher is told of each write to another range. With
+// TestProgressFollowsOnEveryNode: after three progress requests, a watcher is told of each write to another range. With
 // six nodes and three replicas, half of the nodes have no replica of that range, and hear of it only by asking.
 func TestProgressFollowsOnEveryNode(t *testing.T) {
 	const nodes, writes = 6, 10
@@ -34,8 +34,11 @@ func TestProgressFollowsOnEveryNode(t *testing.T) {
 			}
 			put() // the writer connects, and finds the range
 			time.Sleep(time.Second)
-			c.must(watcher.RequestProgress(ctx))
-			<-events
+			for range 3 {
+				put()
+				c.must(watcher.RequestProgress(ctx))
+				<-events
+			}
 			for n := range writes {
 				want := put()
 				if got := <-events; !got.IsProgressNotify() || got.Header.Revision != want {

@@ -2,8 +2,8 @@
 //
 // A Kubernetes apiserver serves a consistent read from its cache once its watch has reached the store's revision. It
 // requests progress to get there, but at most every 100 ms, so reads in between wait for the rest of that interval.
-// etcd's API allows progress at any time for watchers with progress_notify. So for a while after each request, the
-// stream follows the store's revision without being asked.
+// etcd's API allows progress at any time for watchers with progress_notify. So once a client keeps asking (see Demand),
+// its stream follows the store's revision for a while after each request.
 //
 // The package only paces. It does not know what a watcher has received, so it cannot make progress overtake an event.
 package follow
@@ -21,6 +21,11 @@ const (
 	// Period is how long a stream follows after a request. A client that keeps reading has to wait once per period,
 	// for the response to its next request.
 	Period = time.Second
+	// RequestsMin is how many requests at different revisions show that a client keeps asking.
+	RequestsMin = 3
+	// forgetAfter is the pause after which a client has stopped asking. It exceeds Period, because a client sends no
+	// requests while its stream follows.
+	forgetAfter = 2 * Period
 	// intervalMin is the least time between two rounds. It is about what a read takes anyway.
 	intervalMin = 2 * time.Millisecond
 	// spacingIdle is added to the interval for each notification, which limits a node to 4,000 per second. One takes
@@ -29,6 +34,29 @@ const (
 	// spacingBusy replaces spacingIdle while the CPUs are saturated, when notifications would slow down requests.
 	spacingBusy = 8 * spacingIdle
 )
+
+// Demand tells a client that keeps asking for progress from one that asks once or twice. As in etcd, the latter gets
+// one response per request, and may rely on its watchers staying at that revision. The zero value is ready for use.
+type Demand struct {
+	count    int
+	revision ids.Revision // the highest that a request has found
+	last     time.Time    // of the last request
+}
+
+// KeepsAsking records a request that found the store at a revision, and reports whether the stream should follow.
+// A request counts only if the revision has advanced, because clients repeat a request whose response is slow.
+func (d *Demand) KeepsAsking(current ids.Revision) bool {
+	now := time.Now()
+	if now.Sub(d.last) >= forgetAfter {
+		d.count = 0
+	}
+	d.last = now
+	if current > d.revision {
+		d.revision = current
+		d.count++
+	}
+	return d.count >= RequestsMin
+}
 
 // Stream is a client's watch stream.
 type Stream interface {

@@ -43,6 +43,36 @@ func runPeriod(t *testing.T, busy bool, failures int, streams ...*countingStream
 	return calls
 }
 
+func TestDemand(t *testing.T) {
+	const soon = 100 * time.Millisecond
+	type request struct {
+		after    time.Duration
+		revision ids.Revision
+		follows  bool
+	}
+	for name, requests := range map[string][]request{
+		"third revision": {{0, 1, false}, {soon, 2, false}, {soon, 3, true}},
+		"repetitions":    {{0, 1, false}, {soon, 1, false}, {soon, 2, false}, {soon, 2, false}, {soon, 2, false}},
+		"extension":      {{0, 1, false}, {soon, 2, false}, {soon, 3, true}, {soon, 3, true}, {Period + soon, 4, true}},
+		"rare requests":  {{0, 1, false}, {forgetAfter, 2, false}, {forgetAfter, 3, false}, {forgetAfter, 4, false}},
+		"new series": {
+			{0, 1, false}, {soon, 2, false}, {soon, 3, true}, {forgetAfter, 4, false}, {soon, 5, false}, {soon, 6, true},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var d Demand
+				for i, r := range requests {
+					time.Sleep(r.after)
+					if got := d.KeepsAsking(r.revision); got != r.follows {
+						t.Errorf("after request %d, following is %v, want %v", i+1, got, r.follows)
+					}
+				}
+			})
+		})
+	}
+}
+
 func TestPace(t *testing.T) {
 	for _, c := range []struct {
 		name                 string

@@ -49,12 +49,14 @@ func (r *round) ask(m FanIn, to ids.Revision, wants map[FanIn]ids.Revision) {
 }
 
 // requestProgress begins a round for the whole stream. It does so only if the stream's present state allows
-// an answer. Watchers that the client creates or cancels next make no difference. In any case, the request shows
-// that the client is waiting, so the stream follows the revision for a while.
+// an answer. Watchers that the client creates or cancels next make no difference. In any case, a client that keeps
+// asking is waiting for progress, so its stream follows the revision for a while.
 func (st *Stream) requestProgress(current ids.Revision) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.srv.cfg.Followers.Requested(st, st.notifiableLocked())
+	if st.mu.demand.KeepsAsking(current) {
+		st.srv.cfg.Followers.Requested(st, st.notifiableLocked())
+	}
 	if len(st.mu.watchers) == 0 || len(st.mu.rounds) >= roundsMax {
 		return
 	}

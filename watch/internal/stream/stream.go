@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/follow"
 	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -59,6 +60,7 @@ type streamState struct {
 	held     int          // number of watchers on hold; see hold.go
 	holds    uint32       // incremented whenever watchers are put on hold or cut off
 	rounds   []*round
+	demand   follow.Demand
 	requests []*pb.WatchRequest // received, not handled yet
 	taking   bool               // a goroutine handles them, and ends when there are none
 
