@@ -86,7 +86,11 @@ func (x *AuditFile) GetSize() int64 {
 type AuditFilesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The file to read, from the offset in its size. Without it, the response lists the files.
-	After         *AuditFile `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"`
+	After *AuditFile `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"`
+	// The node is about to be removed: before it lists its files, it stops serving the calls that it would have to record.
+	Final bool `protobuf:"varint,2,opt,name=final,proto3" json:"final,omitempty"`
+	// The receiver is to copy the files of this node, instead of serving its own. The response is empty.
+	InheritFrom   uint64 `protobuf:"varint,3,opt,name=inherit_from,json=inheritFrom,proto3" json:"inherit_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -126,6 +130,20 @@ func (x *AuditFilesRequest) GetAfter() *AuditFile {
 		return x.After
 	}
 	return nil
+}
+
+func (x *AuditFilesRequest) GetFinal() bool {
+	if x != nil {
+		return x.Final
+	}
+	return false
+}
+
+func (x *AuditFilesRequest) GetInheritFrom() uint64 {
+	if x != nil {
+		return x.InheritFrom
+	}
+	return 0
 }
 
 type AuditFilesResponse struct {
@@ -188,9 +206,11 @@ const file_audit_proto_rawDesc = "" +
 	"\tAuditFile\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\x04R\x06origin\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\x03R\x04size\"?\n" +
+	"\x04size\x18\x03 \x01(\x03R\x04size\"x\n" +
 	"\x11AuditFilesRequest\x12*\n" +
-	"\x05after\x18\x01 \x01(\v2\x14.pontoonpb.AuditFileR\x05after\"T\n" +
+	"\x05after\x18\x01 \x01(\v2\x14.pontoonpb.AuditFileR\x05after\x12\x14\n" +
+	"\x05final\x18\x02 \x01(\bR\x05final\x12!\n" +
+	"\finherit_from\x18\x03 \x01(\x04R\vinheritFrom\"T\n" +
 	"\x12AuditFilesResponse\x12*\n" +
 	"\x05files\x18\x01 \x03(\v2\x14.pontoonpb.AuditFileR\x05files\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04dataB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"

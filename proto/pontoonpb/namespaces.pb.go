@@ -28,7 +28,7 @@ type NamespaceSetRequest struct {
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	Preview       bool                   `protobuf:"varint,3,opt,name=preview,proto3" json:"preview,omitempty"`                               // only check the request
-	SameCustomer  bool                   `protobuf:"varint,4,opt,name=same_customer,json=sameCustomer,proto3" json:"same_customer,omitempty"` // accept a retired prefix, or a tenant without users
+	SameCustomer  bool                   `protobuf:"varint,4,opt,name=same_customer,json=sameCustomer,proto3" json:"same_customer,omitempty"` // accept a retired name or prefix, a tenant without users, or another tenant's user
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

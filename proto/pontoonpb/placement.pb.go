@@ -4418,6 +4418,7 @@ type PlanReply struct {
 	Shortfall           string                 `protobuf:"bytes,53,opt,name=shortfall,proto3" json:"shortfall,omitempty"`                                                  // why the data would not fit after what was supposed, and the remedy; empty: it fits
 	History             *BalanceHistory        `protobuf:"bytes,90,opt,name=history,proto3" json:"history,omitempty"`                                                      // the answer to PlanQuery.history; 0.6.0 does not set it
 	RangeLimit          *RangeLimit            `protobuf:"bytes,110,opt,name=range_limit,json=rangeLimit,proto3" json:"range_limit,omitempty"`                             // 0.6.0 does not set it
+	AuditCopied         []uint64               `protobuf:"varint,130,rep,packed,name=audit_copied,json=auditCopied,proto3" json:"audit_copied,omitempty"`                  // the nodes that this leader has removed after a final copy of their audit files
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -4623,6 +4624,13 @@ func (x *PlanReply) GetHistory() *BalanceHistory {
 func (x *PlanReply) GetRangeLimit() *RangeLimit {
 	if x != nil {
 		return x.RangeLimit
+	}
+	return nil
+}
+
+func (x *PlanReply) GetAuditCopied() []uint64 {
+	if x != nil {
+		return x.AuditCopied
 	}
 	return nil
 }
@@ -6797,7 +6805,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x05unmet\x18\f \x01(\tR\x05unmet\x12\x14\n" +
 	"\x05state\x18\r \x01(\tR\x05state\x127\n" +
 	"\ttolerance\x18\x0e \x01(\v2\x19.pontoonpb.FaultToleranceR\ttolerance\x12\x16\n" +
-	"\x06strict\x18\x0f \x01(\bR\x06strict\"\xb6\b\n" +
+	"\x06strict\x18\x0f \x01(\bR\x06strict\"\xda\b\n" +
 	"\tPlanReply\x12+\n" +
 	"\x05rules\x18F \x01(\v2\x15.pontoonpb.RuleReportR\x05rules\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.pontoonpb.PlanStepR\x05steps\x12/\n" +
@@ -6827,7 +6835,8 @@ const file_placement_proto_rawDesc = "" +
 	"\tshortfall\x185 \x01(\tR\tshortfall\x123\n" +
 	"\ahistory\x18Z \x01(\v2\x19.pontoonpb.BalanceHistoryR\ahistory\x126\n" +
 	"\vrange_limit\x18n \x01(\v2\x15.pontoonpb.RangeLimitR\n" +
-	"rangeLimit\"s\n" +
+	"rangeLimit\x12\"\n" +
+	"\faudit_copied\x18\x82\x01 \x03(\x04R\vauditCopied\"s\n" +
 	"\n" +
 	"RangeLimit\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12\x1f\n" +

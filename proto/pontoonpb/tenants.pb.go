@@ -304,8 +304,9 @@ func (x *TenantCreateResponse) GetLimitsAdded() bool {
 
 type TenantListRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Tenant        string                 `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"` // only this one, which must exist: a name, a prefix, or a user of an unnamed tenant
-	Usage         bool                   `protobuf:"varint,2,opt,name=usage,proto3" json:"usage,omitempty"`  // without it, only TenantStatus.tenant, label, users and floor are set
+	Tenant        string                 `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`    // only this one, which must exist: a name, a prefix, or a user of an unnamed tenant
+	Usage         bool                   `protobuf:"varint,2,opt,name=usage,proto3" json:"usage,omitempty"`     // without it, only TenantStatus.tenant, label, users and floor are set
+	Retired       bool                   `protobuf:"varint,3,opt,name=retired,proto3" json:"retired,omitempty"` // also return the retired names and prefixes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -354,12 +355,20 @@ func (x *TenantListRequest) GetUsage() bool {
 	return false
 }
 
+func (x *TenantListRequest) GetRetired() bool {
+	if x != nil {
+		return x.Retired
+	}
+	return false
+}
+
 type TenantListResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tenants       []*TenantStatus        `protobuf:"bytes,1,rep,name=tenants,proto3" json:"tenants,omitempty"` // by prefix
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	Errors        []string               `protobuf:"bytes,3,rep,name=errors,proto3" json:"errors,omitempty"` // which usage is missing or incomplete, and why
 	Warnings      []string               `protobuf:"bytes,4,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Retired       []*AuthRetired         `protobuf:"bytes,5,rep,name=retired,proto3" json:"retired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -418,6 +427,13 @@ func (x *TenantListResponse) GetErrors() []string {
 func (x *TenantListResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *TenantListResponse) GetRetired() []*AuthRetired {
+	if x != nil {
+		return x.Retired
 	}
 	return nil
 }
@@ -706,6 +722,7 @@ type TenantDeleteResponse struct {
 	Settings      []string               `protobuf:"bytes,4,rep,name=settings,proto3" json:"settings,omitempty"` // its quotas, and the fences that a move to another cluster has left
 	Adoptions     []string               `protobuf:"bytes,5,rep,name=adoptions,proto3" json:"adoptions,omitempty"`
 	Warnings      []string               `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Retires       bool                   `protobuf:"varint,7,opt,name=retires,proto3" json:"retires,omitempty"` // its names and its prefix are retired; false until the upgrade from 0.8.0 is finished
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -780,6 +797,13 @@ func (x *TenantDeleteResponse) GetWarnings() []string {
 		return x.Warnings
 	}
 	return nil
+}
+
+func (x *TenantDeleteResponse) GetRetires() bool {
+	if x != nil {
+		return x.Retires
+	}
+	return false
 }
 
 type TenantForgetRequest struct {
@@ -1156,15 +1180,17 @@ const file_tenants_proto_rawDesc = "" +
 	"\tendpoints\x18\x04 \x03(\tR\tendpoints\x12\x1a\n" +
 	"\bwarnings\x18\x05 \x03(\tR\bwarnings\x12/\n" +
 	"\x06limits\x18\x06 \x01(\v2\x17.pontoonpb.TenantLimitsR\x06limits\x12!\n" +
-	"\flimits_added\x18\a \x01(\bR\vlimitsAdded\"A\n" +
+	"\flimits_added\x18\a \x01(\bR\vlimitsAdded\"[\n" +
 	"\x11TenantListRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x14\n" +
-	"\x05usage\x18\x02 \x01(\bR\x05usage\"\x97\x01\n" +
+	"\x05usage\x18\x02 \x01(\bR\x05usage\x12\x18\n" +
+	"\aretired\x18\x03 \x01(\bR\aretired\"\xc9\x01\n" +
 	"\x12TenantListResponse\x121\n" +
 	"\atenants\x18\x01 \x03(\v2\x17.pontoonpb.TenantStatusR\atenants\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x16\n" +
 	"\x06errors\x18\x03 \x03(\tR\x06errors\x12\x1a\n" +
-	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"\xde\x03\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\x120\n" +
+	"\aretired\x18\x05 \x03(\v2\x16.pontoonpb.AuthRetiredR\aretired\"\xde\x03\n" +
 	"\fTenantStatus\x12-\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x15.pontoonpb.AuthTenantR\x06tenant\x12\x14\n" +
 	"\x05label\x18\x02 \x01(\tR\x05label\x12\x14\n" +
@@ -1189,14 +1215,15 @@ const file_tenants_proto_rawDesc = "" +
 	"\x13TenantDeleteRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x18\n" +
 	"\apreview\x18\x02 \x01(\bR\apreview\x123\n" +
-	"\tpreviewed\x18\x03 \x01(\v2\x15.pontoonpb.AuthTenantR\tpreviewed\"\xc7\x01\n" +
+	"\tpreviewed\x18\x03 \x01(\v2\x15.pontoonpb.AuthTenantR\tpreviewed\"\xe1\x01\n" +
 	"\x14TenantDeleteResponse\x12-\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x15.pontoonpb.AuthTenantR\x06tenant\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x03R\x04keys\x12\x16\n" +
 	"\x06leases\x18\x03 \x01(\x03R\x06leases\x12\x1a\n" +
 	"\bsettings\x18\x04 \x03(\tR\bsettings\x12\x1c\n" +
 	"\tadoptions\x18\x05 \x03(\tR\tadoptions\x12\x1a\n" +
-	"\bwarnings\x18\x06 \x03(\tR\bwarnings\"G\n" +
+	"\bwarnings\x18\x06 \x03(\tR\bwarnings\x12\x18\n" +
+	"\aretires\x18\a \x01(\bR\aretires\"G\n" +
 	"\x13TenantForgetRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x18\n" +
 	"\apreview\x18\x02 \x01(\bR\apreview\"^\n" +
@@ -1257,36 +1284,37 @@ var file_tenants_proto_goTypes = []any{
 	(*TenantAddCommand)(nil),        // 13: pontoonpb.TenantAddCommand
 	(*TenantForgetCommand)(nil),     // 14: pontoonpb.TenantForgetCommand
 	(*AuthTenant)(nil),              // 15: pontoonpb.AuthTenant
-	(*UserUsageRow)(nil),            // 16: pontoonpb.UserUsageRow
-	(*AuthRetired)(nil),             // 17: pontoonpb.AuthRetired
+	(*AuthRetired)(nil),             // 16: pontoonpb.AuthRetired
+	(*UserUsageRow)(nil),            // 17: pontoonpb.UserUsageRow
 }
 var file_tenants_proto_depIdxs = []int32{
 	1,  // 0: pontoonpb.TenantCreateRequest.limits:type_name -> pontoonpb.TenantLimits
 	15, // 1: pontoonpb.TenantCreateResponse.tenant:type_name -> pontoonpb.AuthTenant
 	1,  // 2: pontoonpb.TenantCreateResponse.limits:type_name -> pontoonpb.TenantLimits
 	5,  // 3: pontoonpb.TenantListResponse.tenants:type_name -> pontoonpb.TenantStatus
-	15, // 4: pontoonpb.TenantStatus.tenant:type_name -> pontoonpb.AuthTenant
-	1,  // 5: pontoonpb.TenantStatus.limits:type_name -> pontoonpb.TenantLimits
-	16, // 6: pontoonpb.TenantStatus.load:type_name -> pontoonpb.UserUsageRow
-	6,  // 7: pontoonpb.TenantStatus.adoptions:type_name -> pontoonpb.TenantAdoption
-	15, // 8: pontoonpb.TenantDeleteRequest.previewed:type_name -> pontoonpb.AuthTenant
-	15, // 9: pontoonpb.TenantDeleteResponse.tenant:type_name -> pontoonpb.AuthTenant
-	17, // 10: pontoonpb.TenantForgetCommand.retired:type_name -> pontoonpb.AuthRetired
-	0,  // 11: pontoonpb.Tenants.TenantCreate:input_type -> pontoonpb.TenantCreateRequest
-	3,  // 12: pontoonpb.Tenants.TenantList:input_type -> pontoonpb.TenantListRequest
-	7,  // 13: pontoonpb.Tenants.TenantDelete:input_type -> pontoonpb.TenantDeleteRequest
-	9,  // 14: pontoonpb.Tenants.TenantForget:input_type -> pontoonpb.TenantForgetRequest
-	11, // 15: pontoonpb.Tenants.TenantRaiseStart:input_type -> pontoonpb.TenantRaiseStartRequest
-	2,  // 16: pontoonpb.Tenants.TenantCreate:output_type -> pontoonpb.TenantCreateResponse
-	4,  // 17: pontoonpb.Tenants.TenantList:output_type -> pontoonpb.TenantListResponse
-	8,  // 18: pontoonpb.Tenants.TenantDelete:output_type -> pontoonpb.TenantDeleteResponse
-	10, // 19: pontoonpb.Tenants.TenantForget:output_type -> pontoonpb.TenantForgetResponse
-	12, // 20: pontoonpb.Tenants.TenantRaiseStart:output_type -> pontoonpb.TenantChangeResponse
-	16, // [16:21] is the sub-list for method output_type
-	11, // [11:16] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	16, // 4: pontoonpb.TenantListResponse.retired:type_name -> pontoonpb.AuthRetired
+	15, // 5: pontoonpb.TenantStatus.tenant:type_name -> pontoonpb.AuthTenant
+	1,  // 6: pontoonpb.TenantStatus.limits:type_name -> pontoonpb.TenantLimits
+	17, // 7: pontoonpb.TenantStatus.load:type_name -> pontoonpb.UserUsageRow
+	6,  // 8: pontoonpb.TenantStatus.adoptions:type_name -> pontoonpb.TenantAdoption
+	15, // 9: pontoonpb.TenantDeleteRequest.previewed:type_name -> pontoonpb.AuthTenant
+	15, // 10: pontoonpb.TenantDeleteResponse.tenant:type_name -> pontoonpb.AuthTenant
+	16, // 11: pontoonpb.TenantForgetCommand.retired:type_name -> pontoonpb.AuthRetired
+	0,  // 12: pontoonpb.Tenants.TenantCreate:input_type -> pontoonpb.TenantCreateRequest
+	3,  // 13: pontoonpb.Tenants.TenantList:input_type -> pontoonpb.TenantListRequest
+	7,  // 14: pontoonpb.Tenants.TenantDelete:input_type -> pontoonpb.TenantDeleteRequest
+	9,  // 15: pontoonpb.Tenants.TenantForget:input_type -> pontoonpb.TenantForgetRequest
+	11, // 16: pontoonpb.Tenants.TenantRaiseStart:input_type -> pontoonpb.TenantRaiseStartRequest
+	2,  // 17: pontoonpb.Tenants.TenantCreate:output_type -> pontoonpb.TenantCreateResponse
+	4,  // 18: pontoonpb.Tenants.TenantList:output_type -> pontoonpb.TenantListResponse
+	8,  // 19: pontoonpb.Tenants.TenantDelete:output_type -> pontoonpb.TenantDeleteResponse
+	10, // 20: pontoonpb.Tenants.TenantForget:output_type -> pontoonpb.TenantForgetResponse
+	12, // 21: pontoonpb.Tenants.TenantRaiseStart:output_type -> pontoonpb.TenantChangeResponse
+	17, // [17:22] is the sub-list for method output_type
+	12, // [12:17] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_tenants_proto_init() }

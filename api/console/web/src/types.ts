@@ -44,6 +44,12 @@ export interface AuthPastRoles {
   roles?: string[]
 }
 
+export interface AuthRetired {
+  name_hash?: string
+  prefix?: string
+  tenant_name?: string
+}
+
 export interface AuthTenant {
   name?: string
   prefix?: string
@@ -388,6 +394,7 @@ export interface PlanReply {
   shortfall?: string
   history?: BalanceHistory
   range_limit?: RangeLimit
+  audit_copied?: string[]
 }
 
 export interface PlanStep {
@@ -660,6 +667,7 @@ export interface TenantListResponse {
   revision?: string
   errors?: string[]
   warnings?: string[]
+  retired?: AuthRetired[]
 }
 
 export interface TenantStatus {
