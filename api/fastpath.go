@@ -76,6 +76,7 @@ type fastPathCall struct {
 	finished  atomic.Bool // set by the leader's response or by cancellation, whichever comes first
 
 	namespaced bool // ctx is bound to a namespace
+	inAudit    bool // see enterAudit
 }
 
 // prepare runs the checks that the interceptors run before a handler. It returns false if the call must take the slow
@@ -148,6 +149,7 @@ func (c *fastPathCall) end(resp any, err error) {
 }
 
 func (c *fastPathCall) respond(resp any, err error) {
+	c.leaveAudit()
 	c.turn.Done(err)
 	if m, ok := resp.(proto.Message); ok && err == nil && sendbuf.SizeOf(m) >= sendbuf.CountedBytes {
 		resp = c.unsent.Count(c.call, m)

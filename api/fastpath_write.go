@@ -57,6 +57,8 @@ func (f fastPathWrites) begin(call grpcserver.Waiting, req proto.Message) bool {
 		w.send()
 	} else if needsTurn {
 		w.queue(w.pending.cost(), w.pending.size, w.pending.lane(), w.resume)
+	} else {
+		w.leaveAudit()
 	}
 	return admitted || needsTurn
 }
@@ -87,7 +89,7 @@ func (w *fastPathWrite) send() {
 func (f fastPathWrites) admit(w *fastPathWrite, call grpcserver.Waiting, req proto.Message) (admitted, needsTurn bool) {
 	defer func() { _ = recover() }() // the slow path hits the same panic, and reports it
 	svc := f.in.svc
-	if gate.FromAdopter(req) || !f.prepare(&w.fastPathCall, call, req) {
+	if gate.FromAdopter(req) || !f.prepare(&w.fastPathCall, call, req) || !w.enterAudit() {
 		return false, false
 	}
 	w.pending = pendingWrite{svc: svc, ctx: w.ctx, m: &w.mutation}

@@ -93,6 +93,12 @@ func (in *interceptor) serve(
 	if err != nil {
 		return nil, err
 	}
+	if m.audited {
+		if !in.svc.audit.Enter() {
+			return nil, errAuditSealed
+		}
+		defer in.svc.audit.Leave()
+	}
 	m.started.Inc()
 	user := ""
 	if m.audited {
@@ -125,6 +131,12 @@ func (in *interceptor) stream(
 	m, err := in.method(callType(info.IsClientStream, info.IsServerStream), info.FullMethod)
 	if err != nil {
 		return err
+	}
+	if m.audited {
+		if !in.svc.audit.Enter() {
+			return errAuditSealed
+		}
+		defer in.svc.audit.Leave()
 	}
 	m.started.Inc()
 	begun, prefix := time.Now(), in.svc.guard.Namespace(ss.Context())

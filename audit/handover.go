@@ -20,6 +20,9 @@ func (l *Log) HandOver(ctx context.Context, r *pontoonpb.AuditFilesRequest) (*po
 		data, err := l.readChunk(after)
 		return &pontoonpb.AuditFilesResponse{Data: data}, err
 	}
+	if r.GetFinal() {
+		l.sealAndDrain(ctx)
+	}
 	l.writeNow(ctx)
 	own, err := l.filesOf(l.cfg.ID)
 	if err != nil {

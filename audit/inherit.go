@@ -27,8 +27,6 @@ const (
 	// smallFileBytes is the size up to which a file is copied even to a full node, whose reserve can take that. Otherwise a
 	// few records would keep operators from replacing nodes that are too small.
 	smallFileBytes = 1 << 20
-	// inheritRounds is how often Inherit looks for records that were written while it copied. A busy node always has some.
-	inheritRounds = 4
 )
 
 // Source sends a request to HandOver on another node.
@@ -43,17 +41,21 @@ type fileID struct {
 func idOf(f *pontoonpb.AuditFile) fileID { return fileID{ids.NodeID(f.Origin), f.Number} }
 
 // Inherit durably copies the files of a node that is about to be removed, so that Read still finds their records. After
-// an error, the next call continues where this one stopped. Calls must not overlap.
-func (l *Log) Inherit(ctx context.Context, from Source) error {
-	dropped := map[fileID]int64{}
-	defer l.logDropped(dropped)
-	for range inheritRounds {
-		copied, err := l.inheritOnce(ctx, from, dropped)
-		if err != nil || !copied {
-			return err
-		}
+// an error, the next call continues where this one stopped.
+//
+// A final copy seals the source's log, and so misses no record. It should follow an ordinary one, which keeps it short.
+func (l *Log) Inherit(ctx context.Context, from Source, final bool) error {
+	select {
+	case l.inheriting <- struct{}{}:
+		defer func() { <-l.inheriting }()
+	case <-ctx.Done():
+		return ctx.Err()
 	}
-	return nil
+	offered, err := from(ctx, &pontoonpb.AuditFilesRequest{Final: final})
+	if err != nil {
+		return err
+	}
+	return l.copyFiles(ctx, from, offered.Files)
 }
 
 // logDropped says whose records did not fit in inheritedBytesMax.
@@ -68,18 +70,14 @@ func (l *Log) logDropped(dropped map[fileID]int64) {
 	}
 }
 
-// inheritOnce copies what the source has now, and reports whether any of it was new. It adds the files that do not fit to dropped.
-func (l *Log) inheritOnce(ctx context.Context, from Source, dropped map[fileID]int64) (copied bool, err error) {
-	offered, err := from(ctx, &pontoonpb.AuditFilesRequest{})
-	if err != nil {
-		return false, err
-	}
+// copyFiles copies what this node lacks of the offered files, and drops the files that no longer fit.
+func (l *Log) copyFiles(ctx context.Context, from Source, offered []*pontoonpb.AuditFile) error {
 	local, err := l.inheritedFiles()
 	if err != nil {
-		return false, err
+		return err
 	}
 	// The source has files of this node if a decommission of this node was cancelled.
-	foreign := slices.DeleteFunc(offered.Files, func(f *pontoonpb.AuditFile) bool { return idOf(f).origin == l.cfg.ID })
+	foreign := slices.DeleteFunc(offered, func(f *pontoonpb.AuditFile) bool { return idOf(f).origin == l.cfg.ID })
 	have := sizesOf(local)
 	all := sizesOf(slices.Concat(local, foreign))
 	kept := maps.Clone(all)
@@ -90,22 +88,23 @@ func (l *Log) inheritOnce(ctx context.Context, from Source, dropped map[fileID]i
 			continue
 		}
 		if err := l.extendCopy(ctx, from, id, have[id], kept[id]); err != nil {
-			return false, err
+			return err
 		}
-		copied = true
 	}
+	dropped := map[fileID]int64{}
+	defer l.logDropped(dropped)
 	for id, size := range all {
 		if _, stays := kept[id]; stays {
 			continue
 		}
 		if _, isLocal := have[id]; isLocal {
 			if err := l.removeCopy(id); err != nil {
-				return false, err
+				return err
 			}
 		}
 		dropped[id] = size
 	}
-	return copied, l.syncCopies(foreign, kept)
+	return l.syncCopies(foreign, kept)
 }
 
 // sizesOf returns the size of the longest copy of each file.

@@ -80,7 +80,7 @@ func inheritRandomly(t *testing.T, rng *rand.Rand) {
 			resp, err := leaving.HandOver(ctx, r)
 			resp.Data = resp.Data[:min(len(resp.Data), 300)] // so that a copy can end within a line
 			return resp, err
-		})
+		}, false)
 		if cancelled := rng.IntN(3) > 0; err == nil && !cancelled {
 			crashed := startLog(t, heir.cfg.ID, heir.fs.(*vfs.MemFS).CrashClone(vfs.CrashCloneCfg{}))
 			durable := mergedLines(t, all, crashed)
@@ -128,7 +128,7 @@ func TestInheritLeavesSpaceForData(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			heir := startLog(t, 2, vfs.NewMem())
 			heir.cfg.Spare = func() int64 { return tc.spare }
-			if err := heir.Inherit(t.Context(), filesOfSize(1, 1, tc.size)); !errors.Is(err, tc.want) {
+			if err := heir.Inherit(t.Context(), filesOfSize(1, 1, tc.size), false); !errors.Is(err, tc.want) {
 				t.Errorf("%d bytes, with %d to spare: got %v, want %v", tc.size, tc.spare, err, tc.want)
 			}
 		})
@@ -141,10 +141,10 @@ func TestInheritReportsDroppedFiles(t *testing.T) {
 		core, logs := observer.New(zap.WarnLevel)
 		heir := startLog(t, 3, vfs.NewMem())
 		heir.cfg.Logger = zap.New(core)
-		if err := heir.Inherit(t.Context(), filesOfSize(1, fit, size)); err != nil || logs.Len() > 0 {
+		if err := heir.Inherit(t.Context(), filesOfSize(1, fit, size), false); err != nil || logs.Len() > 0 {
 			t.Fatalf("files that fit: got %v and the warnings %v", err, logs.All())
 		}
-		if err := heir.Inherit(t.Context(), filesOfSize(2, 2, size)); err != nil {
+		if err := heir.Inherit(t.Context(), filesOfSize(2, 2, size), false); err != nil {
 			t.Fatal(err)
 		}
 		reports := logs.FilterField(zap.Stringer("origin", ids.NodeID(1))).FilterField(zap.Int64("bytes", 2*size))

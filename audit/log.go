@@ -51,6 +51,9 @@ type Log struct {
 	asked chan chan struct{} // has the writer write at once; it closes the channel that it got
 	read  chan struct{}      // a token for the query that reads the files
 	files files
+	seal  seal
+
+	inheriting chan struct{} // a token for the call of Inherit that is running
 
 	second atomic.Pointer[second] // of the newest lines
 	lost   atomic.Int64           // records that no line has counted yet
@@ -85,7 +88,8 @@ func New(cfg Config) *Log {
 		lines: sync.Pool{New: func() any { return &entry{line: make([]byte, 0, lineBytes)} }},
 		ring:  make(chan *entry, ringSize),
 		asked: make(chan chan struct{}), read: make(chan struct{}, 1),
-		files: files{fs: cfg.FS, dir: cfg.Dir, bytesMax: fileBytesMax},
+		inheriting: make(chan struct{}, 1),
+		files:      files{fs: cfg.FS, dir: cfg.Dir, bytesMax: fileBytesMax},
 		lostTotal: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: "pontoon", Subsystem: "audit", Name: "lost_total",
 			Help: "Audit records dropped because the disk was full or too slow.",

@@ -51,8 +51,8 @@ type Config struct {
 	OnMembership func()
 	// Unforgotten passes an outcome to the recovery of transactions. It must not block.
 	Unforgotten func(decider.Unforgotten)
-	// InheritAudit copies the audit files of a leaving node to this one. The node is removed only once that succeeds.
-	InheritAudit func(context.Context, ids.NodeID) error
+	// InheritAudit copies the audit files of a leaving node to another. The node is removed only once that succeeds.
+	InheritAudit func(context.Context, AuditCopy) error
 	// Executor executes the steps that the balance plans while this replica leads.
 	// Balance has the values of settings that the operator has not set.
 	Executor   Executor

@@ -21,7 +21,7 @@ func withDeps(cfg Config) Config {
 	cfg.Seen = func(ids.NodeID) bool { return false }
 	cfg.OnMembership = func() {}
 	cfg.Unforgotten = func(decider.Unforgotten) {}
-	cfg.InheritAudit = func(context.Context, ids.NodeID) error { return nil }
+	cfg.InheritAudit = func(context.Context, AuditCopy) error { return nil }
 	return cfg
 }
 

@@ -200,6 +200,7 @@ func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 	if len(out.Unfinished) > 0 {
 		out.UnfinishedWhy = s.whyUnfinished()
 	}
+	out.AuditCopied = s.retirement.copiedNodes()
 	byNode := map[ids.NodeID]*pontoonpb.NodeStanding{}
 	for i, n := range c.Nodes {
 		st := &pontoonpb.NodeStanding{Live: n.Live, SilentMs: n.Silent.Milliseconds(), CapacityBytes: n.CapacityBytes, FreeBytes: n.FreeBytes}

@@ -3,8 +3,10 @@ package placement
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -14,12 +16,50 @@ import (
 	"go.uber.org/zap"
 )
 
+// AuditCopy asks for a copy of a leaving node's audit files.
+type AuditCopy struct {
+	From, To ids.NodeID
+	// Final makes From stop serving audited calls first, so that the copy is complete.
+	Final bool
+}
+
+// Errors of Config.InheritAudit that another choice of AuditCopy.To would not avoid.
+var (
+	ErrAuditUnsupported = errors.New("its release cannot hand over audit files")
+	ErrAuditUnreadable  = errors.New("failed to read its audit files")
+)
+
 // retirement is the last stage of a decommission: the leader copies the audit files of a node that has no replicas
-// left, and then removes it. If the leader is leaving too, it still has its replica of this group. So its own turn
-// comes later, and the next leader gets the files of both.
+// left, and then removes it. If it cannot store them itself, another node does. If the leader is leaving too, it still
+// has its replica of this group. So its own turn comes later, and the next leader gets the files of both.
 type retirement struct {
 	copying atomic.Bool           // a goroutine is in inheritAndRemove
 	failed  atomic.Pointer[error] // see RetirementErr
+
+	mu     sync.Mutex
+	copied []uint64 // guarded by mu; see copiedNodes
+}
+
+// copiedMax is how many removals a leader remembers. Only a command that is waiting for one asks.
+const copiedMax = 1024
+
+// copiedNodes returns the nodes whose removal this leader has proposed after a final copy.
+func (r *retirement) copiedNodes() []uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.copied)
+}
+
+func (r *retirement) setCopied(node ids.NodeID, copied bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.copied = slices.DeleteFunc(r.copied, func(id uint64) bool { return id == uint64(node) })
+	if copied {
+		r.copied = append(r.copied, uint64(node))
+	}
+	if len(r.copied) > copiedMax {
+		r.copied = r.copied[1:]
+	}
 }
 
 // RetirementErr returns why this leader has failed to copy the audit files of a leaving node, or nil.
@@ -38,11 +78,11 @@ func (s *Service) retire(ctx context.Context, c *balancer.Cluster) {
 	for _, n := range emptied(c) {
 		switch {
 		case n.Expected:
-			s.remove(n)
+			s.remove(n, false)
 		case !n.Live && n.Silent >= lostAfter:
 			s.log.Warn("failed to copy the audit files of an unreachable node; they remain only in its data directory",
 				zap.Stringer("node", n.ID), zap.String("name", n.Name))
-			s.remove(n)
+			s.remove(n, false)
 		default:
 			live = append(live, n)
 		}
@@ -52,9 +92,10 @@ func (s *Service) retire(ctx context.Context, c *balancer.Cluster) {
 		return
 	}
 	if s.retirement.copying.CompareAndSwap(false, true) {
+		heirs := auditHeirs(c, s.cfg.Node)
 		s.steps.Go(func() {
 			defer s.retirement.copying.Store(false)
-			s.inheritAndRemove(ctx, live)
+			s.inheritAndRemove(ctx, live, heirs)
 		})
 	}
 }
@@ -73,19 +114,70 @@ func emptied(c *balancer.Cluster) (nodes []balancer.Node) {
 	return nodes
 }
 
+// auditHeirs returns the nodes that may keep audit files: the leader, and then those that stay, the emptiest first.
+func auditHeirs(c *balancer.Cluster, leader ids.NodeID) []ids.NodeID {
+	var others []balancer.Node
+	for _, n := range c.Nodes {
+		stays := n.State != balancer.Leaving && n.State != balancer.Gone
+		if n.ID != leader && n.Live && stays {
+			others = append(others, n)
+		}
+	}
+	slices.SortStableFunc(others, func(a, b balancer.Node) int { return cmp.Compare(b.FreeBytes, a.FreeBytes) })
+	heirs := []ids.NodeID{leader}
+	for _, n := range others {
+		heirs = append(heirs, n.ID)
+	}
+	return heirs
+}
+
 // inheritAndRemove removes the nodes whose audit files it can copy. The next plan retries the others.
-func (s *Service) inheritAndRemove(ctx context.Context, nodes []balancer.Node) {
+func (s *Service) inheritAndRemove(ctx context.Context, nodes []balancer.Node, heirs []ids.NodeID) {
 	var failed error
 	for _, n := range nodes {
-		if err := s.cfg.InheritAudit(ctx, n.ID); err != nil {
+		err := s.handOverAudit(ctx, n.ID, heirs)
+		switch {
+		case !s.stillEmptied(n.ID), errors.Is(err, errDecommissionCancelled):
+		case err == nil:
+			s.remove(n, true)
+		case errors.Is(err, ErrAuditUnsupported):
+			s.log.Warn("a node of 0.8.0 cannot hand over its audit files; they remain only in its data directory",
+				zap.Stringer("node", n.ID), zap.String("name", n.Name))
+			s.remove(n, false)
+		default:
 			failed = cmp.Or(failed, fmt.Errorf("%s: %w", n.Name, err))
-			continue
-		}
-		if s.stillEmptied(n.ID) {
-			s.remove(n)
 		}
 	}
 	s.retirement.failed.Store(&failed)
+}
+
+// handOverAudit copies a node's audit files to the first heir that can store them.
+func (s *Service) handOverAudit(ctx context.Context, from ids.NodeID, heirs []ids.NodeID) error {
+	var first error
+	for _, to := range heirs {
+		err := s.copyAudit(ctx, from, to)
+		if err == nil {
+			return nil
+		}
+		first = cmp.Or(first, err)
+		if errors.Is(err, ErrAuditUnsupported) || errors.Is(err, ErrAuditUnreadable) || errors.Is(err, errDecommissionCancelled) {
+			return err
+		}
+	}
+	return first
+}
+
+var errDecommissionCancelled = errors.New("the decommission was cancelled")
+
+// copyAudit copies most of the files while their node still serves clients, and then the rest.
+func (s *Service) copyAudit(ctx context.Context, from, to ids.NodeID) error {
+	if err := s.cfg.InheritAudit(ctx, AuditCopy{From: from, To: to}); err != nil {
+		return err
+	}
+	if !s.stillEmptied(from) {
+		return errDecommissionCancelled
+	}
+	return s.cfg.InheritAudit(ctx, AuditCopy{From: from, To: to, Final: true})
 }
 
 // stillEmptied reports whether a node is still to be removed. An operator may have returned it to service during the copy.
@@ -93,7 +185,8 @@ func (s *Service) stillEmptied(id ids.NodeID) bool {
 	return slices.ContainsFunc(emptied(s.cluster()), func(n balancer.Node) bool { return n.ID == id })
 }
 
-func (s *Service) remove(n balancer.Node) {
+func (s *Service) remove(n balancer.Node, auditCopied bool) {
+	s.retirement.setCopied(n.ID, auditCopied)
 	s.log.Info("removing a node that has no replicas left", zap.Stringer("node", n.ID), zap.String("name", n.Name))
 	gone := &pontoonpb.SetNodeState{Node: uint64(n.ID), State: pontoonpb.NodeState_NODE_GONE}
 	command := &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_SetNodeState{SetNodeState: gone}}

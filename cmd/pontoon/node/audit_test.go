@@ -2,6 +2,7 @@ package node
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 )
@@ -86,4 +88,30 @@ func auditText(t *testing.T, c *Config) string {
 		}
 	}
 	return out.String()
+}
+
+// TestSealedLogRejectsAuditedCalls: after the final copy of its audit files, a node serves only what it need not record.
+func TestSealedLogRejectsAuditedCalls(t *testing.T) {
+	c := Default()
+	c.DataDir, c.CacheBytes, c.MemTableBytes = t.TempDir(), 1<<20, 1<<20
+	c.ListenClientURLs, c.ListenPeerURLs = mustURL(t, "http://127.0.0.1:0"), mustURL(t, "http://127.0.0.1:0")
+	c.SetInitialClusterFromSelf()
+	c.Audit = audit.Writes
+	n := start(t, c)
+	cli := checked(clientv3.New(clientv3.Config{Endpoints: []string{n.ClientAddr()}, Logger: zap.NewNop()}))
+	defer cli.Close()
+	ctx := t.Context()
+	for range 2 { // the second put knows its leader, and takes the fast path
+		checked(cli.Put(ctx, "k", "before"))
+	}
+	checked(n.audit.HandOver(ctx, &pontoonpb.AuditFilesRequest{Final: true}))
+	if _, err := cli.Put(ctx, "k", "after"); !errors.Is(err, rpctypes.ErrStopped) {
+		t.Errorf("a put: got %v, want %v", err, rpctypes.ErrStopped)
+	}
+	if _, err := cli.RoleAdd(ctx, "r"); !errors.Is(err, rpctypes.ErrStopped) {
+		t.Errorf("a new role: got %v, want %v", err, rpctypes.ErrStopped)
+	}
+	if got := checked(cli.Get(ctx, "k")).Kvs[0].Value; string(got) != "before" {
+		t.Errorf("got the value %q", got)
+	}
 }

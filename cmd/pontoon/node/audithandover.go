@@ -2,46 +2,87 @@ package node
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
-// auditChunkTimeout limits one request for a part of an audit file.
-const auditChunkTimeout = 10 * time.Second
+const (
+	// auditChunkTimeout limits one request for a part of an audit file.
+	auditChunkTimeout = 10 * time.Second
+	// auditCopyTimeout limits a copy that another node makes for the placement leader. The next one continues it.
+	auditCopyTimeout = 5 * time.Minute
+	// auditUnreadableCode stands for placement.ErrAuditUnreadable between nodes.
+	auditUnreadableCode = codes.Aborted
+)
 
 // auditHandover is both ends of transport.MethodAuditFiles.
 type auditHandover struct{ n *Node }
 
-// inherit copies the audit files of a node that is about to be removed.
-func (h auditHandover) inherit(ctx context.Context, from ids.NodeID) error {
-	n := h.n
-	err := n.audit.Inherit(ctx, func(ctx context.Context, r *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
-		payload, err := proto.Marshal(r)
-		if err != nil {
-			return nil, err
-		}
-		ctx, cancel := context.WithTimeout(ctx, auditChunkTimeout)
-		defer cancel()
-		payload, err = transport.Call(ctx, n.net, from, transport.MethodAuditFiles, payload)
-		if err != nil {
-			return nil, err
-		}
-		resp := &pontoonpb.AuditFilesResponse{}
-		return resp, proto.Unmarshal(payload, resp)
-	})
-	if status.Code(err) == codes.Unimplemented {
-		n.log.Warn("a node of 0.8.0 cannot hand over its audit files; they remain only in its data directory",
-			zap.String("node", n.nameOf(from)))
-		return nil
+// inherit implements placement.Config.InheritAudit.
+func (h auditHandover) inherit(ctx context.Context, c placement.AuditCopy) error {
+	if c.To == h.n.id.Node {
+		return h.copyHere(ctx, c.From, c.Final)
+	}
+	req := &pontoonpb.AuditFilesRequest{InheritFrom: uint64(c.From), Final: c.Final}
+	_, err := h.call(ctx, c.To, req, auditCopyTimeout)
+	if status.Code(err) == auditUnreadableCode {
+		return fmt.Errorf("%w from %s", placement.ErrAuditUnreadable, h.n.nameOf(c.To))
 	}
 	return err
+}
+
+// copyHere copies the audit files of a node that is about to be removed.
+func (h auditHandover) copyHere(ctx context.Context, from ids.NodeID, final bool) error {
+	source := func(ctx context.Context, req *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
+		resp, err := h.call(ctx, from, req, auditChunkTimeout)
+		switch {
+		case status.Code(err) == codes.Unimplemented:
+			return nil, placement.ErrAuditUnsupported
+		case err != nil:
+			return nil, fmt.Errorf("%w: %w", placement.ErrAuditUnreadable, err)
+		}
+		return resp, nil
+	}
+	return h.n.audit.Inherit(ctx, source, final)
+}
+
+func (h auditHandover) call(
+	ctx context.Context, to ids.NodeID, req *pontoonpb.AuditFilesRequest, timeout time.Duration,
+) (*pontoonpb.AuditFilesResponse, error) {
+	payload, err := proto.Marshal(req)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	payload, err = transport.Call(ctx, h.n.net, to, transport.MethodAuditFiles, payload)
+	if err != nil {
+		return nil, err
+	}
+	resp := &pontoonpb.AuditFilesResponse{}
+	return resp, proto.Unmarshal(payload, resp)
+}
+
+func (h auditHandover) serve(ctx context.Context, req *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
+	if req.InheritFrom == 0 {
+		return h.n.audit.HandOver(ctx, req)
+	}
+	ctx, cancel := context.WithTimeout(ctx, auditCopyTimeout)
+	defer cancel()
+	err := h.copyHere(ctx, ids.NodeID(req.InheritFrom), req.Final)
+	if errors.Is(err, placement.ErrAuditUnreadable) {
+		return nil, status.Error(auditUnreadableCode, err.Error())
+	}
+	return &pontoonpb.AuditFilesResponse{}, err
 }
 
 func (h auditHandover) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
@@ -51,7 +92,7 @@ func (h auditHandover) handle(_ ids.NodeID, payload []byte, reply func([]byte, e
 		return
 	}
 	started := h.n.support.Run(func(ctx context.Context) {
-		resp, err := h.n.audit.HandOver(ctx, req)
+		resp, err := h.serve(ctx, req)
 		if err != nil {
 			reply(nil, err)
 			return

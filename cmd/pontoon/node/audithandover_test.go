@@ -124,18 +124,50 @@ func TestDecommissionOfStoppedNodeEnds(t *testing.T) {
 	})
 }
 
-// TestAnotherLeaderInherits follows the remedy for a leader that cannot store the files.
-func TestAnotherLeaderInherits(t *testing.T) {
+// TestAnotherNodeInherits: the leader cannot store the files, and neither can the next choice.
+func TestAnotherNodeInherits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var working atomic.Value
 		o, leaving := stuckHandover(t, func(name string) bool { return working.Load() != name })
+		id := uint64(leaving.n.ID())
 		leader := o.machine(uint64(o.node().Sequencer()))
-		next := o.ms[slices.IndexFunc(o.ms, func(m *machine) bool { return m != leader && m != leaving })]
-		working.Store(next.cfg.Name)
-		if err := leader.n.placement.TransferTo(o.ctx, next.n.ID()); err != nil {
-			t.Fatal(err)
+		for _, m := range o.ms {
+			if m != leader && m != leaving {
+				working.Store(m.cfg.Name)
+			}
+		}
+		if copied := checked(o.admin().Plan(o.ctx, &pontoonpb.PlanQuery{})).AuditCopied; len(copied) > 0 {
+			t.Errorf("the leader reports copies of %x before it has made one", copied)
 		}
 		o.awaitRemoval(leaving)
 		o.wantAllRecords()
+		if copied := checked(o.admin().Plan(o.ctx, &pontoonpb.PlanQuery{})).AuditCopied; !slices.Equal(copied, []uint64{id}) {
+			t.Errorf("the leader reports copies of %x, want %x", copied, id)
+		}
+	})
+}
+
+// TestDecommissionKeepsLastRecords: the node serves audited calls for as long as it may.
+func TestDecommissionKeepsLastRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := operate(t, "aaaa", nil)
+		leaving := o.ms[1].n
+		o.setState(uint64(leaving.ID()), pontoonpb.NodeState_NODE_LEAVING)
+		served := 0
+		for began := time.Now(); len(leaving.Err()) == 0; time.Sleep(50 * time.Millisecond) {
+			if time.Since(began) > 5*time.Minute {
+				t.Fatal("the node is not removed")
+			}
+			if leaving.audit.Enter() {
+				leaving.audit.Record(audit.Call{Time: time.Now(), Method: pb.Auth_RoleAdd_FullMethodName, Request: &pb.AuthRoleAddRequest{}})
+				leaving.audit.Leave()
+				served++
+			}
+		}
+		o.awaitRemoval(o.ms[1])
+		resp := checked(o.admin().Audit(o.ctx, &pontoonpb.AuditRequest{Method: "RoleAdd", Limit: 10_000}))
+		if len(resp.Lines) != served || served == 0 {
+			t.Errorf("got %d records and the errors %q, want %d records", len(resp.Lines), resp.Errors, served)
+		}
 	})
 }

@@ -37,8 +37,8 @@ func watchProblems(n *Node) {
 		Remedy: "make " + n.cfg.AuditDir() + " writable; the next record clears this warning",
 	})
 	n.problems.WatchError(n.placement.RetirementErr, problem.Problem{
-		Kind: kindHandover, Text: "a decommission waits, because this node failed to copy the audit files", Warning: true,
-		Remedy: "start the leaving node if it is down; if this node's disk is full or failing, run `etcdctl move-leader` to another; " +
+		Kind: kindHandover, Text: "a decommission waits, because its audit files could not be copied", Warning: true,
+		Remedy: "start the leaving node if it is down; if all other disks are full, free some space or add a node; " +
 			"or give up the records: stop the leaving node, and decommission it with --lost",
 	})
 	n.problems.WatchError(n.memory.Shortage, problem.Problem{

@@ -340,6 +340,11 @@ func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 		return &pontoonpb.PlanReply{Quotas: f.quotasLocked()}, nil
 	}
 	p := &pontoonpb.PlanReply{Tolerance: 1, ToleranceAfter: 1, Jobs: f.jobs}
+	for _, n := range f.nodes {
+		if n.Live && n.Node.State == pontoonpb.NodeState_NODE_GONE {
+			p.AuditCopied = append(p.AuditCopied, n.Node.Id)
+		}
+	}
 	if f.silent != 0 {
 		p.Tolerance, p.ToleranceAfter = 0, 0
 	}

@@ -74,13 +74,13 @@ type removal struct {
 	ids   []uint64
 	// all are the nodes of the cluster.
 	all []*pontoonpb.NodeStanding
-	// unreachable tells for each node whether it was unreachable when it was last seen as a member.
-	unreachable map[uint64]bool
+	// auditCopied has the nodes whose audit files a placement leader has confirmed to be copied.
+	auditCopied map[uint64]bool
 }
 
 // newRemoval finds the nodes. It leaves out duplicates, and those that are removed already.
 func newRemoval(ctx context.Context, a *cli.Conn, out io.Writer, args []string) (*removal, error) {
-	r := &removal{a: a, out: out, unreachable: map[uint64]bool{}}
+	r := &removal{a: a, out: out, auditCopied: map[uint64]bool{}}
 	for _, arg := range args {
 		n, p, err := getStanding(ctx, a, arg)
 		switch {
@@ -203,18 +203,19 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 	return nil
 }
 
-// printRemoved says whether the nodes' data is still needed. The leader eventually removes an unreachable node without
-// its audit files.
+// printRemoved says whether the nodes' data is still needed. A node is removed without its audit files if it stays
+// unreachable, or if it or the placement leader runs 0.8.0.
 func (r *removal) printRemoved() {
 	var uncopied []string
 	for _, id := range r.ids {
-		if r.unreachable[id] {
+		if !r.auditCopied[id] {
 			uncopied = append(uncopied, r.a.NodeName(id))
 		}
 	}
 	if len(uncopied) > 0 {
 		printLines(r.out, r.names()+r.pick(" was", " were")+" removed from the cluster.",
-			"Warning: keep the audit directory of "+strings.Join(uncopied, ", ")+", which became unreachable: it may have the only copy.")
+			"Warning: keep the audit directory of "+strings.Join(uncopied, ", ")+": it may have the only copy. "+
+				"A node hands over its files only if it is reachable, and if it and the placement leader run 0.9.0 or later.")
 		return
 	}
 	printLines(r.out, r.names()+r.pick(" was removed from the cluster. Its process exits, and you can delete its data.",
@@ -238,7 +239,8 @@ func (r *removal) emptied(ctx context.Context, first uint32) (cli.Stage, error) 
 		left += now.GetReplicas()
 		if now.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE {
 			removed = false
-			r.unreachable[id] = !now.GetLive()
+		} else if slices.Contains(p.AuditCopied, id) {
+			r.auditCopied[id] = true
 		}
 	}
 	if left > 0 {
