@@ -25,30 +25,38 @@ type fastPathRead struct {
 
 // begin implements grpcserver.Quick.
 func (f fastPathReads) begin(call grpcserver.Waiting, req proto.Message) bool {
-	r, svc := req.(*pb.RangeRequest), f.in.svc
-	if len(r.RangeEnd) > 0 || r.Serializable || eval.CheckRange(r) != nil {
+	r := req.(*pb.RangeRequest)
+	eligible := len(r.RangeEnd) == 0 && !r.Serializable
+	if !eligible || eval.CheckRange(r) != nil {
 		return false
 	}
 	rd := &fastPathRead{}
-	if !f.prepare(&rd.fastPathCall, call, req) || !svc.adoptions.AdmitNow(rd.req) || !svc.quotas.admitNow(rd.ctx, rd.req) {
+	if !f.prepare(&rd.fastPathCall, call, req) {
 		return false
 	}
-	var ok bool
-	if rd.turn, ok = svc.gate.TryAdmit(call, readCost(r), rd.lane); !ok {
+	svc := f.in.svc
+	if !svc.adoptions.AdmitNow(rd.req) || !svc.quotas.admitNow(rd.ctx, rd.req) {
+		return false
+	}
+	var hasTurn bool
+	rd.turn, hasTurn = svc.gate.TryAdmit(call, readCost(r), rd.lane)
+	if !hasTurn {
 		rd.queue(readCost(r), len(r.Key), rd.lane(), func() {
 			if !rd.start() {
 				rd.call.Run(rd.slowPath)
 			}
 		})
-	} else if !rd.start() {
-		if svc.quotas.concern(r) { // the service would count it again
-			rd.call.Run(rd.slowPath)
-			return true
-		}
-		rd.turn.Cancel()
-		return false
+		return true
 	}
-	return true
+	if rd.start() {
+		return true
+	}
+	if svc.quotas.concern(r) { // the service would count it again
+		rd.call.Run(rd.slowPath)
+		return true
+	}
+	rd.turn.Cancel()
+	return false
 }
 
 func (rd *fastPathRead) lane() inflight.Lane {
@@ -57,12 +65,15 @@ func (rd *fastPathRead) lane() inflight.Lane {
 
 // start starts a read whose turn has come. It returns false if the read must take the slow path.
 func (rd *fastPathRead) start() (ok bool) {
-	r, svc, call := rd.req.(*pb.RangeRequest), rd.in.svc, rd.call
-	if rd.admission, ok = svc.admitNow(budget.Reads, 0, readBytes); !ok {
+	svc := rd.in.svc
+	call := rd.call
+	rd.admission, ok = svc.admitNow(budget.Reads, 0, readBytes)
+	if !ok {
 		return false
 	}
-	rd.get.Run, rd.get.Done = call.Run, rd.done
-	if !rd.get.Begin(rd.ctx, svc.client, r) {
+	rd.get.Run = call.Run
+	rd.get.Done = rd.done
+	if !rd.get.Begin(rd.ctx, svc.client, rd.req.(*pb.RangeRequest)) {
 		rd.admission.done()
 		return false
 	}
@@ -79,7 +90,8 @@ func (rd *fastPathRead) done(resp *pb.RangeResponse) {
 	if large {
 		svc.sizes.noteSmall(resp)
 	}
-	if resp == nil || large && !svc.hasRoom(resp) || !svc.adoptions.AdmitNow(rd.req) {
+	lacksMemory := large && !svc.hasRoom(resp)
+	if resp == nil || lacksMemory || !svc.adoptions.AdmitNow(rd.req) {
 		rd.call.Run(rd.slowPath)
 		return
 	}

@@ -54,8 +54,10 @@ func (s *State) legacyTenantAdd(r *pontoonpb.TenantAddCommand, start *pontoonpb.
 	}
 	var replaced, left []*pontoonpb.AuthTenant
 	for _, t := range sortedTenants(s.tenants) {
-		switch overlaps := tenancy.Overlap(prefix, t.Prefix); {
-		case !overlaps && t.Name != name && !slices.Contains(t.Members, name):
+		overlaps := tenancy.Overlap(prefix, t.Prefix)
+		hasName := t.Name == name || slices.Contains(t.Members, name)
+		switch {
+		case !overlaps && !hasName:
 		case !s.abandoned(t, ""):
 			return nil, conflict(t)
 		case overlaps:
@@ -64,8 +66,12 @@ func (s *State) legacyTenantAdd(r *pontoonpb.TenantAddCommand, start *pontoonpb.
 			left = append(left, withoutMember(t, name))
 		}
 	}
-	if err := checkTenantName(name, s.users[name] != nil || s.roles[name] != nil); err != nil || r.GetPreview() {
+	taken := s.users[name] != nil || s.roles[name] != nil
+	if err := checkTenantName(name, taken); err != nil {
 		return nil, err
+	}
+	if r.GetPreview() {
+		return nil, nil
 	}
 	t := &pontoonpb.AuthTenant{Name: name, Prefix: prefix, Members: []string{name}}
 	if err := s.begin(t, start); err != nil {
@@ -104,10 +110,14 @@ func (s *State) rejoin(e *edit, u *pontoonpb.AuthUser, start *pontoonpb.TenantSt
 // legacyJoin extends an edit so that a user is a member of the tenant at a prefix, and of no other.
 func (s *State) legacyJoin(e *edit, user string, prefix []byte, start *pontoonpb.TenantStart) error {
 	for _, t := range sortedTenants(s.tenants) {
-		switch same := bytes.Equal(prefix, t.Prefix); {
-		case same && t.Deleting, nested(prefix, t.Prefix) && !s.abandoned(t, user):
+		same := bytes.Equal(prefix, t.Prefix)
+		isNested := nested(prefix, t.Prefix)
+		switch {
+		case same && t.Deleting:
 			return conflict(t)
-		case nested(prefix, t.Prefix):
+		case isNested && !s.abandoned(t, user):
+			return conflict(t)
+		case isNested:
 			e.deletedTenants = append(e.deletedTenants, t)
 		case !same && slices.Contains(t.Members, user):
 			e.tenants = append(e.tenants, withoutMember(t, user))
@@ -116,14 +126,16 @@ func (s *State) legacyJoin(e *edit, user string, prefix []byte, start *pontoonpb
 	if start == nil { // a preview, or a cluster without tenants
 		return nil
 	}
-	old, t := s.tenants[string(prefix)], &pontoonpb.AuthTenant{Prefix: prefix}
+	old := s.tenants[string(prefix)]
+	t := &pontoonpb.AuthTenant{Prefix: prefix}
 	proto.Merge(t, old)
 	if err := s.restart(t, user, start); err != nil {
 		return err
 	}
 	addMember(t, user)
 	if !proto.Equal(old, t) {
-		e.tenants, e.takes = append(e.tenants, t), true
+		e.tenants = append(e.tenants, t)
+		e.takes = true
 	}
 	return nil
 }
@@ -131,17 +143,31 @@ func (s *State) legacyJoin(e *edit, user string, prefix []byte, start *pontoonpb
 // restart hides from a user that joins t the history that may be a predecessor's. The commands for users and namespaces
 // do not say when an unnamed tenant ends, so that is inferred from its users and keys.
 func (s *State) restart(t *pontoonpb.AuthTenant, user string, start *pontoonpb.TenantStart) error {
-	vacant, lasts := !s.hasUsers(t, ""), t.Name != "" && s.release != Release06
-	if vacant && !lasts && !slices.Contains(t.Members, user) && (start.Empty || t.Name == "") {
-		t.Name, t.Members, t.PastRoles = "", nil, nil // a predecessor's names must not lead to its successor
+	vacant := !s.hasUsers(t, "")
+	lasts := t.Name != "" && s.release != Release06
+	mayHaveEnded := vacant && !lasts
+	isStranger := !slices.Contains(t.Members, user)
+	replaceable := start.Empty || t.Name == ""
+	if mayHaveEnded && isStranger && replaceable { // a predecessor's names must not lead to its successor
+		t.Name = ""
+		t.Members = nil
+		t.PastRoles = nil
 	}
-	switch {
-	case !bytes.Equal(start.Prefix, t.Prefix), vacant && s.stale(start):
+	if !bytes.Equal(start.Prefix, t.Prefix) {
 		return tenancy.ErrStaleStart
-	case s.Tenant(t.Prefix) == nil, vacant && start.Empty && !lasts:
+	}
+	if vacant && s.stale(start) {
+		return tenancy.ErrStaleStart
+	}
+	hasEnded := mayHaveEnded && start.Empty
+	if s.Tenant(t.Prefix) == nil || hasEnded {
 		return s.begin(t, start)
-	case (vacant || start.Empty && !s.hasUsers(t, user)) && start.Revision > t.Start:
-		t.Start, t.StartsEmpty = start.Revision, start.Empty // the same tenant, so its standbys and streams continue
+	}
+	aloneWithoutKeys := start.Empty && !s.hasUsers(t, user)
+	startsAgain := vacant || aloneWithoutKeys
+	if startsAgain && start.Revision > t.Start { // the same tenant, so its standbys and streams continue
+		t.Start = start.Revision
+		t.StartsEmpty = start.Empty
 	}
 	return nil
 }
@@ -149,8 +175,10 @@ func (s *State) restart(t *pontoonpb.AuthTenant, user string, start *pontoonpb.T
 // mayLeave reports whether a deleted member of t is added again without a namespace if the prefix is empty. That is so if
 // it had roles, and all have been deleted. The user that tenant create made belongs to its tenant until tenant delete.
 func mayLeave(t *pontoonpb.AuthTenant, user string) bool {
-	return !t.Deleting && t.Name != user &&
-		slices.ContainsFunc(t.PastRoles, func(p *pontoonpb.AuthPastRoles) bool { return p.User == user && len(p.Roles) == 0 })
+	if t.Deleting || t.Name == user {
+		return false
+	}
+	return slices.ContainsFunc(t.PastRoles, func(p *pontoonpb.AuthPastRoles) bool { return p.User == user && len(p.Roles) == 0 })
 }
 
 // trackRoles extends an edit so that tenants remember the roles that their members lose, until those roles are deleted.
@@ -192,7 +220,8 @@ func (s *State) noteLostRoles(e *edit, u *pontoonpb.AuthUser, kept []string) {
 	t = e.changeTenant(t)
 	i := slices.IndexFunc(t.PastRoles, func(p *pontoonpb.AuthPastRoles) bool { return p.User == u.Name })
 	if i < 0 {
-		i, t.PastRoles = len(t.PastRoles), append(t.PastRoles, &pontoonpb.AuthPastRoles{User: u.Name})
+		i = len(t.PastRoles)
+		t.PastRoles = append(t.PastRoles, &pontoonpb.AuthPastRoles{User: u.Name})
 	}
 	lost = append(lost, t.PastRoles[i].Roles...)
 	slices.Sort(lost)
@@ -243,7 +272,8 @@ func (s *State) dropOldest(d *pontoonpb.AuthDeletedNames) {
 		if excess <= 0 || inUse[h] {
 			return false
 		}
-		excess, d.Overflowed = excess-1, true
+		excess--
+		d.Overflowed = true
 		return true
 	})
 }
@@ -256,7 +286,9 @@ func (s *State) MigrateDeletedNames() []Record {
 		if c.Method != "TenantRemove" || len(c.Names) == 0 {
 			continue
 		}
-		if name := c.Names[0]; s.users[name] == nil && s.memberOf(name) == nil && !slices.Contains(names, name) {
+		name := c.Names[0]
+		inUse := s.users[name] != nil || s.memberOf(name) != nil
+		if !inUse && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}

@@ -38,8 +38,11 @@ func (s *State) retire(e *edit) {
 	}
 	for _, name := range e.deletedUsers {
 		s.retireMember(e, name)
-		if u := s.users[name]; u != nil && len(u.Namespace) == 0 && s.wasDeleted(name) && s.retired.name(name) == nil {
-			e.retired = append(e.retired, tenancy.RetireName(name, nil)) // a successor outside any tenant
+		u := s.users[name]
+		outsideTenants := u != nil && len(u.Namespace) == 0
+		isSuccessor := outsideTenants && s.wasDeleted(name)
+		if isSuccessor && s.retired.name(name) == nil {
+			e.retired = append(e.retired, tenancy.RetireName(name, nil))
 		}
 	}
 }
@@ -70,7 +73,8 @@ func (s *State) retireMember(e *edit, name string) {
 		return
 	}
 	e.retired = append(e.retired, tenancy.RetireName(name, t.Prefix))
-	if t = e.changeTenant(t); !t.Deleting { // a deletion needs the names until its last step
+	t = e.changeTenant(t)
+	if !t.Deleting { // a deletion needs the names until its last step
 		t.Members = slices.DeleteFunc(t.Members, func(member string) bool { return member == name })
 	}
 }
@@ -106,13 +110,16 @@ func (s *State) checkNameReuse(r *pontoonpb.TenantAddCommand) error {
 			"and its certificates, tokens and backups may still exist: choose another name, or pass --same-customer if that "+
 			"customer returns; once nothing refers to the name, `pontoon tenant forget %[1]s` frees it", name)
 	}
-	prefixHasOwner := s.Tenant(r.GetPrefix()) != nil || s.retired.prefix(r.GetPrefix()) != nil
-	prefixHadName := cmp.Or(s.Tenant(r.GetPrefix()).GetName(), s.retired.prefix(r.GetPrefix()).GetTenantName()) == name
-	nameHadOtherPrefix := len(retired.Prefix) > 0 && !bytes.Equal(retired.Prefix, r.GetPrefix())
+	prefix := r.GetPrefix()
+	tenant := s.Tenant(prefix)
+	retiredPrefix := s.retired.prefix(prefix)
+	prefixHasOwner := tenant != nil || retiredPrefix != nil
+	prefixHadName := cmp.Or(tenant.GetName(), retiredPrefix.GetTenantName()) == name
+	nameHadOtherPrefix := len(retired.Prefix) > 0 && !bytes.Equal(retired.Prefix, prefix)
 	if prefixHasOwner && !prefixHadName && nameHadOtherPrefix {
 		return status.Errorf(codes.FailedPrecondition, "pontoon: the name %q and the prefix %s belonged to different tenants: "+
 			"use the name's own prefix %s, or free one of them with `pontoon tenant forget`",
-			name, quoteKey(r.GetPrefix()), quoteKey(retired.Prefix))
+			name, quoteKey(prefix), quoteKey(retired.Prefix))
 	}
 	if s.wasDeleted(name) && r.GetCertificate() {
 		return status.Errorf(codes.FailedPrecondition, "pontoon: more than one tenant may have had the name %[1]q, and their "+
@@ -180,7 +187,8 @@ func (s *State) tenantForget(r *pontoonpb.TenantForgetCommand) (*edit, error) {
 	forgetsName := func(name string) bool { return forgets(tenancy.NameHash(name)) }
 	for _, t := range sortedTenants(s.tenants) {
 		ownName := t.Name != "" && forgetsName(t.Name)
-		if t.Deleting && (ownName || slices.ContainsFunc(t.Members, forgetsName)) {
+		deletionNeedsName := t.Deleting && (ownName || slices.ContainsFunc(t.Members, forgetsName))
+		if deletionNeedsName {
 			return nil, conflict(t)
 		}
 		if ownName {
@@ -226,7 +234,8 @@ func (s *State) migrateDeleted(e *edit) {
 	reused := &pontoonpb.AuthDeletedNames{}
 	for _, hash := range s.deleted.GetHashes() {
 		record := &pontoonpb.AuthRetired{NameHash: hashBytes(hash)}
-		if inUse[hash] || s.retired.records[tenancy.RetiredKey(record)] != nil { // a restore migrates again
+		alreadyRetired := s.retired.records[tenancy.RetiredKey(record)] != nil // a restore migrates again
+		if inUse[hash] || alreadyRetired {
 			reused.Hashes = append(reused.Hashes, hash)
 		} else {
 			e.retired = append(e.retired, record)

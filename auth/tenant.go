@@ -24,8 +24,11 @@ import (
 
 func (s *State) tenantAdd(r *pontoonpb.TenantAddCommand, start *pontoonpb.TenantStart) (*edit, error) {
 	name, prefix := r.GetName(), r.GetPrefix()
-	if err := s.checkTenantAdd(r); err != nil || r.GetPreview() {
+	if err := s.checkTenantAdd(r); err != nil {
 		return nil, err
+	}
+	if r.GetPreview() {
+		return nil, nil
 	}
 	t := &pontoonpb.AuthTenant{Name: name, Prefix: prefix, RevivedWithKeys: !start.GetEmpty()}
 	if old := s.Tenant(prefix); old != nil { // the same tenant, so its history, standbys and backups stay valid
@@ -49,15 +52,19 @@ func (s *State) checkTenantAdd(r *pontoonpb.TenantAddCommand) error {
 		return err
 	}
 	for _, t := range sortedTenants(s.tenants) {
-		obstructs := tenancy.Overlap(prefix, t.Prefix) || t.Name == name || slices.Contains(t.Members, name)
+		hasName := t.Name == name || slices.Contains(t.Members, name)
+		obstructs := hasName || tenancy.Overlap(prefix, t.Prefix)
 		lacksItsUser := t.Name == name && s.users[name] == nil
-		revivable := bytes.Equal(prefix, t.Prefix) && !t.Deleting && (lacksItsUser || s.abandoned(t, ""))
+		vacant := lacksItsUser || s.abandoned(t, "")
+		revivable := vacant && !t.Deleting && bytes.Equal(prefix, t.Prefix)
 		if obstructs && !revivable {
 			return conflict(t)
 		}
 	}
 	ownsRole := bytes.Equal(s.retired.name(name).GetPrefix(), prefix)
-	if err := checkTenantName(name, s.users[name] != nil || s.roles[name] != nil && !ownsRole); err != nil {
+	roleTaken := s.roles[name] != nil && !ownsRole
+	taken := s.users[name] != nil || roleTaken
+	if err := checkTenantName(name, taken); err != nil {
 		return err
 	}
 	if err := s.checkNameReuse(r); err != nil {
@@ -120,9 +127,12 @@ func (s *State) endsTenancy(e *edit) bool {
 		from := s.users[user].GetNamespace()
 		return s.Tenant(from) != nil && !bytes.Equal(from, to)
 	}
-	return len(e.deletedTenants) > 0 || len(e.forgotten) > 0 ||
-		slices.ContainsFunc(e.deletedUsers, func(user string) bool { return leaves(user, nil) }) ||
-		slices.ContainsFunc(e.users, func(u *pontoonpb.AuthUser) bool { return leaves(u.Name, u.Namespace) })
+	if len(e.deletedTenants) > 0 || len(e.forgotten) > 0 {
+		return true
+	}
+	deletesMember := slices.ContainsFunc(e.deletedUsers, func(user string) bool { return leaves(user, nil) })
+	movesMember := slices.ContainsFunc(e.users, func(u *pontoonpb.AuthUser) bool { return leaves(u.Name, u.Namespace) })
+	return deletesMember || movesMember
 }
 
 // hasUsers reports whether a member other than except exists.
@@ -162,7 +172,8 @@ func addMember(t *pontoonpb.AuthTenant, user string) {
 func (e *edit) changeTenant(t *pontoonpb.AuthTenant) *pontoonpb.AuthTenant {
 	i := slices.IndexFunc(e.tenants, func(other *pontoonpb.AuthTenant) bool { return bytes.Equal(other.Prefix, t.Prefix) })
 	if i < 0 {
-		i, e.tenants = len(e.tenants), append(e.tenants, proto.CloneOf(t))
+		i = len(e.tenants)
+		e.tenants = append(e.tenants, proto.CloneOf(t))
 	}
 	return e.tenants[i]
 }
@@ -172,7 +183,8 @@ func (s *State) join(e *edit, r *pontoonpb.NamespaceSetRequest, start *pontoonpb
 	user, prefix := r.GetUser(), r.GetPrefix()
 	for _, t := range sortedTenants(s.tenants) {
 		same := bytes.Equal(prefix, t.Prefix)
-		if same && t.Deleting || nested(prefix, t.Prefix) {
+		beingDeleted := same && t.Deleting
+		if beingDeleted || nested(prefix, t.Prefix) {
 			return conflict(t)
 		}
 		if !same && slices.Contains(t.Members, user) {

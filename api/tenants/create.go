@@ -47,8 +47,10 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 		return nil, err
 	}
 	t := c.Tenant(r.Prefix)
-	if t.GetName() == r.Name && !t.Deleting && c.User(r.Name) != nil {
-		resp.Tenant, resp.Existed = t, true
+	exists := t.GetName() == r.Name && !t.Deleting && c.User(r.Name) != nil
+	if exists {
+		resp.Tenant = t
+		resp.Existed = true
 		if err := s.checkCredentials(ctx, c, r, password); err != nil {
 			return nil, err
 		}
@@ -103,8 +105,12 @@ func (s *Service) checkNew(ctx context.Context, c *auth.Copy, r *pontoonpb.Tenan
 	if err := gate.CheckOpen(stored, r.Prefix); err != nil {
 		return err
 	}
-	if revives, err := s.revives(ctx, c, r); err != nil || revives {
+	revives, err := s.revives(ctx, c, r)
+	if err != nil {
 		return err
+	}
+	if revives {
+		return nil
 	}
 	return s.checkUnused(ctx, r.Prefix)
 }
@@ -137,9 +143,14 @@ func (s *Service) chooseStart(
 	if !start.Empty && !revives {
 		return nil, notEmpty(r.Prefix)
 	}
-	t.Created, t.Start, t.StartsEmpty = start.Revision, start.Revision, start.Empty
 	if old := c.Tenant(r.Prefix); old != nil && revives {
-		t.Created, t.Start, t.StartsEmpty = old.Created, old.Start, old.StartsEmpty
+		t.Created = old.Created
+		t.Start = old.Start
+		t.StartsEmpty = old.StartsEmpty
+	} else {
+		t.Created = start.Revision
+		t.Start = start.Revision
+		t.StartsEmpty = start.Empty
 	}
 	return start, nil
 }
@@ -215,7 +226,8 @@ func (s *Service) addLimits(
 		return err
 	}
 	maps.Copy(stored, changed)
-	resp.Limits, resp.LimitsAdded = storedLimits(stored, r.Prefix, users), len(changed) > 0
+	resp.Limits = storedLimits(stored, r.Prefix, users)
+	resp.LimitsAdded = len(changed) > 0
 	if r.Preview {
 		return nil
 	}
@@ -236,7 +248,8 @@ func missingLimits(tenant string, quotas, stored map[string][]byte) (map[string]
 	for name, value := range quotas {
 		asked, _, _ := quota.Parse(name, value)
 		q, _, _ := quota.Parse(name, stored[name])
-		was, limits := q.Limits, q.ByName()
+		was := q.Limits
+		limits := q.ByName()
 		for field, limit := range asked.ByName() {
 			if have := limits[field]; *have == 0 {
 				*have = *limit

@@ -52,7 +52,8 @@ func (s *Service) TenantForget(ctx context.Context, r *pontoonpb.TenantForgetReq
 
 // retiredPrefixOf returns the retired prefix of the tenant that had a name, or that has a prefix or its tenancy.Label, or nil.
 func retiredPrefixOf(c *auth.Copy, text string) *pontoonpb.AuthRetired {
-	if r := c.RetiredPrefix(c.RetiredName(text).GetPrefix()); r != nil && r.TenantName == text {
+	prefixOfName := c.RetiredName(text).GetPrefix()
+	if r := c.RetiredPrefix(prefixOfName); r != nil && r.TenantName == text {
 		return r
 	}
 	if r := c.RetiredPrefix([]byte(text)); r != nil {
@@ -69,13 +70,17 @@ func leftovers(c *auth.Copy, freed *pontoonpb.TenantForgetResponse, stored map[s
 	out := map[string][]byte{}
 	for name, value := range stored {
 		prefix, isRule := strings.CutPrefix(name, rule.SettingPrefix)
-		within := len(freed.Prefix) > 0 && bytes.HasPrefix([]byte(prefix), freed.Prefix)
-		if isRule && within && len(value) > 0 && c.TenantOfKey([]byte(prefix)) == nil {
+		if !isRule || len(value) == 0 {
+			continue
+		}
+		withinFreed := len(freed.Prefix) > 0 && bytes.HasPrefix([]byte(prefix), freed.Prefix)
+		if withinFreed && c.TenantOfKey([]byte(prefix)) == nil {
 			out[name] = nil
 		}
 	}
 	userQuota := (&quota.Quota{User: freed.Name}).Setting()
-	if freed.Name != "" && c.User(freed.Name) == nil && len(stored[userQuota]) > 0 {
+	nameUnused := freed.Name != "" && c.User(freed.Name) == nil
+	if nameUnused && len(stored[userQuota]) > 0 {
 		out[userQuota] = nil
 	}
 	return out

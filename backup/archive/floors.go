@@ -20,11 +20,12 @@ func floorsDigest(m *Manifest, auth *etcdfile.Auth) string {
 // If that backup cannot tell, the tenants get no history.
 func (a *Archive) withFloors(ctx context.Context, auth etcdfile.Auth, p *Point, m *Manifest) (etcdfile.Auth, error) {
 	var later etcdfile.Auth
-	if len(auth.Tenants) > 0 && m.Users != nil && m.Users.Floors != "" && a.canDecrypt(m) {
-		switch read, err := a.authOf(ctx, m); {
-		case err == nil:
+	recordsFloors := m.Users != nil && m.Users.Floors != ""
+	if len(auth.Tenants) > 0 && recordsFloors && a.canDecrypt(m) {
+		read, err := a.authOf(ctx, m)
+		if err == nil {
 			later = read
-		case !isDamaged(err):
+		} else if !isDamaged(err) {
 			return etcdfile.Auth{}, err
 		}
 	}
@@ -36,8 +37,11 @@ func (a *Archive) withFloors(ctx context.Context, auth etcdfile.Auth, p *Point, 
 // what a tenant has compacted away since the point, too.
 func (a *Archive) exportAuth(ctx context.Context, p *Point) (etcdfile.Auth, error) {
 	auth, err := a.AuthAt(ctx, p)
-	if err != nil || len(auth.Tenants) == 0 {
-		return auth, err
+	if err != nil {
+		return etcdfile.Auth{}, err
+	}
+	if len(auth.Tenants) == 0 {
+		return auth, nil
 	}
 	l, err := a.list(ctx)
 	if err != nil {
