@@ -341,7 +341,7 @@ func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 	}
 	p := &pontoonpb.PlanReply{Tolerance: 1, ToleranceAfter: 1, Jobs: f.jobs}
 	for _, n := range f.nodes {
-		if n.Live && n.Node.State == pontoonpb.NodeState_NODE_GONE {
+		if n.Node.Id != f.silent && n.Node.State == pontoonpb.NodeState_NODE_GONE {
 			p.AuditCopied = append(p.AuditCopied, n.Node.Id)
 		}
 	}
