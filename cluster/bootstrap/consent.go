@@ -86,7 +86,7 @@ func (c *Consent) covers(peerURLs []string) bool {
 
 func refusal(req *pontoonpb.IntroduceRequest, cause, remedy string) error {
 	return status.Errorf(refusalCode, "pontoon: join refused: %s. If --join leads to the right cluster, %s; "+
-		"or first run `etcdctl member add %s --peer-urls=%s`",
+		"or first run `etcdctl member add %s --peer-urls=%s`, which can raise the replication factor",
 		cause, remedy, cmp.Or(req.GetName(), "NAME"), strings.Join(req.GetPeerUrls(), ","))
 }
 

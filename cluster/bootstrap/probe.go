@@ -102,8 +102,9 @@ func (b *Bootstrapper) logWait(survivors *survivorSearch, missing []unreachable,
 		b.cfg.Logger.Warn("not bootstrapping, because a node at a --join address may have data: restore the quorum of its "+
 			"cluster; or, for a new cluster, stop that node and restart this one", zap.Strings("nodes", survivors.blockers()))
 	case survivors.absent > 0:
-		b.cfg.Logger.Warn("not bootstrapping until all expected nodes respond, in case one of them has data: start them; "+
-			"or, for a new cluster, restart this node "+survivors.override(), zap.Int("expected", cmp.Or(b.cfg.Expect, len(b.cfg.Join))),
+		b.cfg.Logger.Warn("not bootstrapping until all expected nodes respond, in case one of them has data: start them. "+
+			"If the cluster is new, and they start later or a --join address leads only to ready nodes, restart this node "+
+			survivors.override(), zap.Int("expected", cmp.Or(b.cfg.Expect, len(b.cfg.Join))),
 			zap.Int("absent", survivors.absent), zap.Strings("unreachable", append(causes(missing), survivors.down...)))
 	case len(missing) == 0 && len(survivors.down) > 0:
 		b.cfg.Logger.Warn("waiting for the nodes in --join before bootstrapping, in case one of them has data",
