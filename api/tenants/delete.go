@@ -67,6 +67,7 @@ func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteReq
 	}
 	maps.Copy(removals, settings)
 	resp := &pontoonpb.TenantDeleteResponse{Tenant: t, Settings: slices.Sorted(maps.Keys(removals))}
+	resp.Retires = s.ask(ctx, s.deps.Placement.Retires) == nil
 	// An outage of the adoption records must not delay the lockout. An adoption that is copying has closed the prefix.
 	optional, cancel := s.briefly(ctx)
 	defer cancel()

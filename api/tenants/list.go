@@ -20,6 +20,15 @@ import (
 // leasesCountedMax limits the cost of a list of all tenants, which the console polls.
 const leasesCountedMax = 100_000
 
+// notFound returns the error for a name or prefix that no tenant has.
+func notFound(c *auth.Copy, text string) error {
+	if c.RetiredName(text) == nil && retiredPrefixOf(c, text) == nil {
+		return status.Errorf(codes.NotFound, "pontoon: tenant %.200q not found: see `pontoon tenant list`", text)
+	}
+	return status.Errorf(codes.NotFound, "pontoon: tenant %.200q not found: it is retired, because a deleted tenant or user had it: "+
+		"`pontoon tenant create --same-customer` returns it to that customer, and `pontoon tenant forget` frees it", text)
+}
+
 // TenantList implements pontoonpb.TenantsServer.
 func (s *Service) TenantList(ctx context.Context, r *pontoonpb.TenantListRequest) (*pontoonpb.TenantListResponse, error) {
 	c, err := s.begin(ctx)
@@ -28,9 +37,11 @@ func (s *Service) TenantList(ctx context.Context, r *pontoonpb.TenantListRequest
 	}
 	tenants := c.Tenants()
 	if r.Tenant != "" {
-		if tenants = []*pontoonpb.AuthTenant{tenancy.Find(tenants, r.Tenant)}; tenants[0] == nil {
-			return nil, status.Errorf(codes.NotFound, "pontoon: tenant %.200q not found: see `pontoon tenant list`", r.Tenant)
+		t := tenancy.Find(tenants, r.Tenant)
+		if t == nil {
+			return nil, notFound(c, r.Tenant)
 		}
+		tenants = []*pontoonpb.AuthTenant{t}
 	}
 	current, floor, err := s.revisions(ctx)
 	if err == nil {
@@ -40,6 +51,9 @@ func (s *Service) TenantList(ctx context.Context, r *pontoonpb.TenantListRequest
 		return nil, err
 	}
 	resp := &pontoonpb.TenantListResponse{Revision: current}
+	if r.Retired {
+		resp.Retired = c.Retired()
+	}
 	for _, t := range tenants {
 		resp.Tenants = append(resp.Tenants, &pontoonpb.TenantStatus{
 			Tenant: t, Label: tenancy.Label(t), Users: usersOf(c, t), Floor: max(floor, s.deps.Floors.History(t).Floor()), Leases: -1,

@@ -46,7 +46,7 @@ var dryRuns = []struct {
 	{"tenant create blue", 1, "etcdctl user add root"},
 	{"tenant set blue --keys 5", 1, "not found"},
 	{"tenant delete blue", 0, "does not exist"},
-	{"tenant forget blue", 0, "not a retired name"},
+	{"tenant forget blue", 1, "not a retired name"},
 	{"tenant namespace set nobody /n/", 1, "user name not found"},
 	{"tenant namespace remove nobody", 1, "user name not found"},
 	{"node log n1 error", 0, "error"},

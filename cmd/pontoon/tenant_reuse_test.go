@@ -41,7 +41,13 @@ func TestNamesStayRetired(t *testing.T) {
 		h.addUser("ops", "/")
 		h.run(0, "tenant namespace set ops --tenant green --yes", "")
 		h.must(h.cli.UserDelete(t.Context(), "ops"))
-		h.run(0, "tenant delete blue --yes", "")
+		h.run(0, "tenant delete blue --yes", "are retired")
+		h.run(0, "tenant list --retired", `blue +/blue/ +yes +1\n- +/green/ +no +1\n`)
+		for _, name := range []string{"blue", "/blue/", "ops"} {
+			h.run(1, "tenant show "+name, "is retired")
+		}
+		h.run(1, "tenant show bleu", "not found")
+		h.run(1, "tenant forget bleu --yes", "not a retired name")
 		last := h.put("k", "v")
 		h.run(0, "snapshot save $DIR/f", "")
 		h.run(0, "backup create $DIR/b", "")

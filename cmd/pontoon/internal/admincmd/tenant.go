@@ -229,6 +229,7 @@ func deleteTenant(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	result := &deletedTenant{
 		Name: tenancy.Label(t), Prefix: escapedPrefix(t.Prefix), Existed: true,
 		Users: t.Members, Keys: left.Keys, Leases: left.Leases, Settings: left.Settings, Adoptions: left.Adoptions, Notes: left.Warnings,
+		retires: left.Retires,
 	}
 	fmt.Fprintf(out, "Tenant %s will be deleted, with %s under %s and %s.\n", result.Name,
 		previewCount(left.Keys, "key"), result.Prefix, previewCount(left.Leases, "lease"))
@@ -304,6 +305,8 @@ type deletedTenant struct {
 	Settings  []string `json:"settings,omitempty"`
 	Adoptions []string `json:"adoptions,omitempty"`
 	Notes     []string `json:"warnings,omitempty"`
+
+	retires bool
 }
 
 func (t *deletedTenant) Warnings() []string { return t.Notes }
@@ -312,6 +315,10 @@ func (t *deletedTenant) Print(w io.Writer, _ bool) error {
 	switch {
 	case t.Deleted:
 		fmt.Fprintf(w, "Deleted tenant %s.\n", t.Name)
+		if t.retires {
+			fmt.Fprintln(w, "Its name, prefix and users' names are retired. To use them again, pass --same-customer to "+
+				"pontoon tenant create, or run pontoon tenant forget.")
+		}
 	case !t.Existed:
 		fmt.Fprintf(w, "Tenant %s does not exist. Nothing was changed.\n", t.Name)
 	}

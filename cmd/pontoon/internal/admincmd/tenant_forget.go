@@ -41,8 +41,7 @@ func forgetTenant(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 		return err
 	}
 	if freed.Name == "" && len(freed.Prefix) == 0 {
-		fmt.Fprintf(out, "%s is not a retired name or prefix. Nothing was changed.\n", name)
-		return nil
+		return fmt.Errorf("%q is not a retired name or prefix: see pontoon tenant list --retired", name)
 	}
 	if freed.Name != "" {
 		fmt.Fprintf(out, "The name %s will be free. Any certificate or token that still has it will open its next user.\n", freed.Name)
