@@ -64,7 +64,7 @@
 //	overload.go      the cost and the lane of a request; package inflight queues it under overload
 //	space.go         rejects requests that would fill a disk
 //	leaseserve.go    the Lease service; cluster.go, maintenance.go and auth.go have the others
-//	snapshot.go      snapshots and hashes of the whole cluster
+//	snapshot.go      snapshots and hashes of the whole cluster; download.go: limits for their clients
 //	server.go        listeners, gRPC and HTTP; httpapi.go: probes
 //	carried.go       multiplexed calls; package carry serves them
 //	interceptor.go   metadata, metrics and panics of each call; audited.go hands it to the audit log, and

@@ -313,6 +313,8 @@ func (noBackup) Snapshot(context.Context, backup.Options, func(*backup.Snapshot)
 	return errFake
 }
 
+func (noBackup) Contended() bool { return false }
+
 func (noBackup) Hash(context.Context, ids.Revision) (backup.Hash, error) {
 	return backup.Hash{}, errFake
 }

@@ -26,7 +26,7 @@ func (s *Service) export(ctx context.Context, t *pontoonpb.AuthTenant, use func(
 
 // exportQueue lets only one export per tenant use or wait for the slot, so tenants take turns.
 type exportQueue struct {
-	slot chan struct{}
+	slot *slot
 
 	mu     sync.Mutex
 	queued map[string]chan struct{} // by prefix; closed when that export ends

@@ -59,7 +59,7 @@ type Config struct {
 type Service struct {
 	cfg     Config
 	metrics *metrics
-	saving  chan struct{} // semaphore of capacity 1: held while a snapshot is made or sent
+	saving  *slot         // held while a snapshot is made or sent
 	kept    *kept         // guarded by saving: the snapshot retained for a client to resume, or nil
 	hashing chan struct{} // semaphore of capacity 1: held while a hash is computed
 	runs    atomic.Int64  // numbers the directories of sorters
@@ -91,8 +91,8 @@ func New(cfg Config) (*Service, error) {
 	}
 	s := &Service{
 		cfg: cfg, metrics: newMetrics(cfg.Registerer),
-		saving: make(chan struct{}, 1), hashing: make(chan struct{}, 1),
-		exports: exportQueue{slot: make(chan struct{}, 1), queued: map[string]chan struct{}{}},
+		saving: newSlot(), hashing: make(chan struct{}, 1),
+		exports: exportQueue{slot: newSlot(), queued: map[string]chan struct{}{}},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s, nil
@@ -204,6 +204,9 @@ func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) e
 	return err
 }
 
+// Contended reports whether a snapshot is waiting for its turn. Tenants' own snapshots have another queue.
+func (s *Service) Contended() bool { return s.saving.waiting.Load() > 0 }
+
 // takeKept returns the kept snapshot if o resumes it, and otherwise drops it. The caller holds the saving semaphore.
 func (s *Service) takeKept(o Options) *Snapshot {
 	k := s.kept
@@ -223,8 +226,8 @@ func (s *Service) takeKept(o Options) *Snapshot {
 func (s *Service) forget(wait context.Context, k *kept) {
 	defer k.end()
 	clock.Sleep(wait, keptFor)
-	s.saving <- struct{}{}
-	defer func() { <-s.saving }()
+	s.saving.token <- struct{}{} // not acquire: this is no reason to abort a paused download
+	defer s.saving.release()
 	if s.kept == k {
 		s.kept = nil
 		s.drop(k.snap)

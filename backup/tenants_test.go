@@ -83,8 +83,8 @@ func TestTenantsTakeTurns(t *testing.T) {
 		for _, name := range []string{"a", "a", "a", "b"} {
 			wg.Go(func() {
 				_ = q.run(t.Context(), name, func() error {
-					q.slot <- struct{}{}
-					defer func() { <-q.slot }()
+					q.slot.token <- struct{}{}
+					defer q.slot.release()
 					time.Sleep(time.Second)
 					order = append(order, name)
 					return nil

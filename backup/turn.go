@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
@@ -12,11 +13,32 @@ import (
 // turnPatience is how long a snapshot keeps its turn while the cluster does not respond.
 const turnPatience = time.Second
 
+// slot admits one snapshot at a time.
+type slot struct {
+	token   chan struct{} // semaphore of capacity 1
+	waiting atomic.Int32
+}
+
+func newSlot() *slot { return &slot{token: make(chan struct{}, 1)} }
+
+func (s *slot) acquire(ctx context.Context) error {
+	s.waiting.Add(1)
+	defer s.waiting.Add(-1)
+	select {
+	case s.token <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (s *slot) release() { <-s.token }
+
 // turn is a snapshot's use of a shared slot, and of the memory for sorting. It gives up both while it waits for a range,
 // so that the outage does not delay the snapshots of other keys, and then continues where it stopped.
 type turn struct {
 	s       *Service
-	slot    chan struct{} // semaphore of capacity 1
+	slot    *slot
 	held    bool
 	sorted  *sorter   // set while the cluster is read
 	stalled time.Time // since when the reads have made no progress; zero: they have
@@ -28,14 +50,12 @@ func (t *turn) take(ctx context.Context) (err error) {
 	if t.held || t.err != nil {
 		return t.err
 	}
-	select {
-	case t.slot <- struct{}{}:
-	case <-ctx.Done():
-		return ctx.Err()
+	if err := t.slot.acquire(ctx); err != nil {
+		return err
 	}
 	if t.sorted != nil {
 		if t.sorted.memory, err = t.s.sortMemory(ctx); err != nil {
-			<-t.slot
+			t.slot.release()
 			return err
 		}
 	}
@@ -54,7 +74,7 @@ func (t *turn) release() {
 		t.sorted.memory = budget.Grant{}
 	}
 	t.held = false
-	<-t.slot
+	t.slot.release()
 }
 
 // await makes a call that may wait for quorum, and that must not use the sorter. If it succeeds, the turn is held.
