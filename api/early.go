@@ -5,10 +5,12 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/api/gateway"
 	"github.com/pontoon-kv/pontoon/api/guard"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -110,6 +112,11 @@ func (s *Server) ServeOwner(l net.Listener) error {
 	return s.serve(guard.OwnerListener(l), func(l net.Listener) { _ = s.grpc.Serve(l) })
 }
 
+// errSnapshotBeforeReady is not Unavailable, which etcd's client would retry forever.
+var errSnapshotBeforeReady = status.Error(codes.FailedPrecondition,
+	"pontoon: failed to save a snapshot: the node is still starting, and waits for quorum; "+
+		"start the other nodes, or stop this one and run pontoon salvage on its data directory")
+
 // holdOwner blocks calls on the data directory's socket until the node is ready, except the overview and those to
 // the Recovery service.
 func (s *Server) holdOwner(ctx context.Context, method string) error {
@@ -117,9 +124,16 @@ func (s *Server) holdOwner(ctx context.Context, method string) error {
 		strings.HasPrefix(method, "/"+pontoonpb.Recovery_ServiceDesc.ServiceName+"/") {
 		return nil
 	}
+	// The clients of snapshots set no deadline, because a download can take any time.
+	var overdue <-chan time.Time
+	if method == pb.Maintenance_Snapshot_FullMethodName || method == pontoonpb.Admin_SnapshotSave_FullMethodName {
+		overdue = time.After(s.svc.timeout)
+	}
 	select {
 	case <-s.cfg.Ready:
 		return nil
+	case <-overdue:
+		return errSnapshotBeforeReady
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	case <-s.svc.shutdown.Done():

@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -114,6 +115,11 @@ func TestOwnerRecoversBeforeReady(t *testing.T) {
 	defer cancel()
 	if _, err := pb.NewKVClient(conn).Range(soon, &pb.RangeRequest{Key: []byte("k"), Serializable: true}); err == nil {
 		t.Error("the node serves keys before it is ready")
+	}
+	snapshot, err := pb.NewMaintenanceClient(conn).Snapshot(ctx, &pb.SnapshotRequest{})
+	noError(t, err)
+	if _, err := snapshot.Recv(); err == nil || !strings.Contains(err.Error(), "pontoon salvage") {
+		t.Errorf("a snapshot before the node is ready: got %v, want an error with the remedy", err)
 	}
 	for _, lost := range plan.Lost {
 		req.Lost = append(req.Lost, lost.Id)

@@ -140,13 +140,14 @@ func (o *saveOptions) save(ctx context.Context) error {
 	}
 	endpoints := slices.Clone(o.admin.Endpoints)
 	for heard := time.Now(); ; clock.Sleep(ctx, cli.AskLater) {
-		var err error
+		var failures []error
 		without := 0 // nodes that do not have the snapshot
 		for i, e := range endpoints {
 			before := o.got
-			o.admin.Endpoints = []string{e}
+			err := o.receiveFrom(ctx, e)
 			var gone *snapshotGoneError
-			switch err = o.admin.WithConn(ctx, o.receive); {
+			var unavailable *cli.UnavailableError
+			switch {
 			case err == nil:
 				o.admin.Endpoints = endpoints
 				if err := o.checkTenant(ctx); err != nil {
@@ -155,9 +156,10 @@ func (o *saveOptions) save(ctx context.Context) error {
 				return o.finish()
 			case errors.As(err, &gone):
 				without++
-			case ctx.Err() != nil || !errors.Is(err, errCutOff):
+			case ctx.Err() != nil || !errors.As(err, &unavailable):
 				return err
 			}
+			failures = append(failures, err)
 			if o.got > before {
 				endpoints[0], endpoints[i], heard = e, endpoints[0], time.Now() // ask it first from now on
 				break
@@ -174,7 +176,7 @@ func (o *saveOptions) save(ctx context.Context) error {
 				"that node logs any writes that it drops to keep transactions whole")
 			o.stale = true
 		case o.id == 0 || time.Since(heard) > cli.DeafFor:
-			return err
+			return fmt.Errorf("failed to save a snapshot: %w", errors.Join(failures...))
 		}
 	}
 }
@@ -201,14 +203,37 @@ func (o *saveOptions) checkTenant(ctx context.Context) error {
 // resumeWait is how long the node that has a snapshot may be away while other nodes answer.
 const resumeWait = 20 * time.Second
 
-// errCutOff is a broken connection. The snapshot can be resumed.
-var errCutOff = errors.New("connection lost")
-
 // snapshotGoneError says that a node does not have the snapshot that is to be resumed.
 type snapshotGoneError struct{ error }
 
+// receiveFrom is receive for one endpoint. After a *cli.UnavailableError, the download can be resumed.
+func (o *saveOptions) receiveFrom(ctx context.Context, endpoint string) error {
+	o.admin.Endpoints = []string{endpoint}
+	var cause error
+	err := o.admin.WithConn(ctx, func(ctx context.Context, c *cli.Conn) error {
+		cause = o.receive(ctx, c)
+		return cause
+	})
+	if status.Code(cause) != codes.Unavailable || ctx.Err() != nil {
+		return err
+	}
+	var starting *cli.StartingError
+	if errors.As(err, &starting) {
+		err = fmt.Errorf("%s: %s; if quorum is lost, stop it and run pontoon salvage on its data directory", endpoint, starting.Problem)
+	}
+	return &cli.UnavailableError{Err: err}
+}
+
 // receive gets as much of the snapshot as the connection allows.
 func (o *saveOptions) receive(ctx context.Context, a *cli.Conn) error {
+	// A node responds several times a second, even while the snapshot waits for its turn. A node that is starting
+	// accepts the connection, and never responds.
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	errSilent := status.Errorf(codes.Unavailable, "no response within %v (--command-timeout)", o.admin.Timeout)
+	firstResponse := time.AfterFunc(o.admin.Timeout, func() { cancel(errSilent) })
+	defer firstResponse.Stop()
+
 	stream, err := a.SnapshotSave(ctx, &pontoonpb.SnapshotSaveRequest{
 		Resume: o.id, Offset: o.got, BytesPerSecond: o.rate, AllowStale: o.stale,
 		Prefix: []byte(o.scope.Prefix), Namespace: o.scope.Namespace,
@@ -216,6 +241,7 @@ func (o *saveOptions) receive(ctx context.Context, a *cli.Conn) error {
 	for err == nil {
 		var m *pontoonpb.SnapshotSaveResponse
 		if m, err = stream.Recv(); err == nil {
+			firstResponse.Stop()
 			err = o.take(m)
 		}
 	}
@@ -223,12 +249,12 @@ func (o *saveOptions) receive(ctx context.Context, a *cli.Conn) error {
 	switch code := status.Code(err); {
 	case errors.Is(err, io.EOF):
 		return nil
+	case errors.Is(context.Cause(ctx), errSilent):
+		return errSilent
 	case code == codes.FailedPrecondition && o.id != 0:
 		return &snapshotGoneError{err}
 	case code == codes.InvalidArgument:
 		return errors.New(cli.Plain(err))
-	case code == codes.Unavailable && ctx.Err() == nil:
-		return fmt.Errorf("%w: %s", errCutOff, cli.Plain(err))
 	}
 	return err
 }

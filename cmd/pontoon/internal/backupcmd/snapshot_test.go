@@ -2,9 +2,14 @@ package backupcmd
 
 import (
 	"bytes"
+	"context"
 	"crypto/sha256"
+	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,9 +17,11 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -58,6 +65,13 @@ func (n *snapshotNode) SnapshotSave(
 	return stream.Send(&pontoonpb.SnapshotSaveResponse{Data: rest})
 }
 
+// anyLogin accepts every password.
+type anyLogin struct{ pb.UnimplementedAuthServer }
+
+func (anyLogin) Authenticate(context.Context, *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+	return &pb.AuthenticateResponse{Token: "token"}, nil
+}
+
 func (n *snapshotNode) serve(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -66,6 +80,7 @@ func (n *snapshotNode) serve(t *testing.T) string {
 	}
 	s := grpc.NewServer()
 	pontoonpb.RegisterAdminServer(s, n)
+	pb.RegisterAuthServer(s, anyLogin{})
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(s.Stop)
 	return l.Addr().String()
@@ -125,6 +140,54 @@ func TestSnapshotSave(t *testing.T) {
 	}
 	if out := runLine("snapshot save "+path+" --rate 5x", both); !strings.Contains(out, "--rate") {
 		t.Error(out)
+	}
+}
+
+// deadEndpoint returns the address of a server that has stopped.
+func deadEndpoint(t *testing.T) string {
+	server := httptest.NewServer(http.NotFoundHandler())
+	server.Close()
+	return server.Listener.Addr().String()
+}
+
+// startingEndpoint returns the address of a server that, like a starting node, serves the overview as JSON and
+// leaves gRPC connections unanswered.
+func startingEndpoint(t *testing.T) string {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == "PRI" { // the preface of HTTP/2
+			conn, _, _ := http.NewResponseController(w).Hijack()
+			_, _ = io.Copy(io.Discard, conn)
+			_ = conn.Close()
+			return
+		}
+		fmt.Fprintf(w, `{"verdict": "1 problem", "problems": [{"kind": %q, "text": "n1 is starting"}]}`, problem.KindStarting)
+	}))
+	t.Cleanup(server.Close)
+	return server.Listener.Addr().String()
+}
+
+func TestSaveNamesEachEndpointsFailure(t *testing.T) {
+	starting, dead := startingEndpoint(t), deadEndpoint(t)
+	out := runLine("snapshot save --command-timeout=1s "+filepath.Join(t.TempDir(), "all.db"), starting+","+dead)
+	for _, want := range []string{starting + ": n1 is starting", "pontoon salvage", dead + ": unreachable"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("got %q, want %q in it", out, want)
+		}
+	}
+}
+
+func TestSaveSkipsUnavailableEndpoints(t *testing.T) {
+	healthy := (&snapshotNode{}).serve(t)
+	path := filepath.Join(t.TempDir(), "all.db")
+	for _, c := range []struct{ flags, first string }{
+		{"", deadEndpoint(t)},
+		{"", startingEndpoint(t)},
+		{"--user=root:secret", deadEndpoint(t)},
+	} {
+		out := runLine("snapshot save --command-timeout=1s "+c.flags+" "+path, c.first+","+healthy)
+		if !strings.HasPrefix(out, path+": revision 7") {
+			t.Errorf("%+v: %s", c, out)
+		}
 	}
 }
 

@@ -144,6 +144,11 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 	return cfg, o.Login.into(&cfg)
 }
 
+// UnavailableError says that an endpoint failed to serve a command. Another endpoint may, or the same one later.
+type UnavailableError struct{ Err error }
+
+func (e *UnavailableError) Error() string { return e.Err.Error() }
+
 // WithConn connects to the cluster and runs a command. It turns the command's error into one for an
 // operator.
 func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context, a *Conn) error) error {
@@ -155,10 +160,15 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 	switch {
 	case err != nil && cfg.Username != "":
 		reason := Plain(reasonOf(ctx, cfg, err))
-		if strings.Contains(reason, noAnswer) || reason == rpctypes.ErrNoLeader.Error() {
+		unserved := strings.Contains(reason, noAnswer) || reason == rpctypes.ErrNoLeader.Error()
+		if unserved {
 			reason += "; " + loginNeedsQuorum
 		}
-		return fmt.Errorf("%s: %s", strings.Join(o.Endpoints, ","), o.Login.remedy(reason))
+		err = fmt.Errorf("%s: %s", strings.Join(o.Endpoints, ","), o.Login.remedy(reason))
+		if unserved || strings.HasPrefix(reason, unreachable) {
+			return &UnavailableError{err}
+		}
+		return err
 	case err != nil:
 		return &UsageError{fmt.Errorf("--endpoints: %w", err)}
 	}

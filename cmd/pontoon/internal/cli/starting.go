@@ -62,6 +62,14 @@ func (a startingAdmin) Overview(
 	return resp, err
 }
 
+// StartingError says that a node serves no clients yet.
+type StartingError struct{ Endpoint, Problem string }
+
+func (e *StartingError) Error() string {
+	return fmt.Sprintf("%s: %s; pontoon cluster status shows what it waits for. If quorum is permanently lost, "+
+		"run pontoon range recover on that node with --endpoints unix://DATA-DIR/%s", e.Endpoint, e.Problem, node.OwnerSocketName)
+}
+
 // whyUnanswered returns an error with the remedy if a command got no connection because a node is starting, or else nil.
 func (a startingAdmin) whyUnanswered(ctx context.Context) error {
 	if a.conn.GetState() == connectivity.Ready {
@@ -72,8 +80,7 @@ func (a startingAdmin) whyUnanswered(ctx context.Context) error {
 	for _, endpoint := range a.endpoints {
 		for _, p := range a.overviewJSON(ctx, endpoint).GetProblems() {
 			if p.Kind == problem.KindStarting {
-				return fmt.Errorf("%s: %s; pontoon cluster status shows what it waits for. If quorum is permanently lost, "+
-					"run pontoon range recover on that node with --endpoints unix://DATA-DIR/%s", endpoint, p.Text, node.OwnerSocketName)
+				return &StartingError{Endpoint: endpoint, Problem: p.Text}
 			}
 		}
 	}
