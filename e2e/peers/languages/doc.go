@@ -9,5 +9,8 @@
 // so without TLS and with it. The clients get the types of all messages as descriptors, so no code is
 // generated.
 //
+// paused_test.go has the watchers of etcd clients that resume wrongly or never: npm's etcd3 (paused.js), python-etcd3
+// (paused.py), and a model of jetcd. They stop reading for 15 s, and must miss no event.
+//
 // .ci/run languages installs what they need. Without that, go test leaves them out.
 package languages

@@ -67,12 +67,7 @@ func TestClients(t *testing.T) {
 	}).ClientAddr()
 	for name, c := range clients {
 		t.Run(name, func(t *testing.T) {
-			if out, err := exec.Command(c[0][0], c[0][1:]...).CombinedOutput(); err != nil {
-				if *all {
-					t.Fatalf("%v\n%s", err, out)
-				}
-				t.Skipf("it is not installed: %v", err)
-			}
+			needClient(t, c[0]...)
 			for _, args := range [][]string{{plain}, {secure, ca}} {
 				if len(args) > 1 && slices.Contains(withoutTLS, name) {
 					continue
@@ -89,6 +84,16 @@ func TestClients(t *testing.T) {
 				t.Logf("%v in %v", args, time.Since(begun))
 			}
 		})
+	}
+}
+
+// needClient ends a test unless a command shows that its client is installed.
+func needClient(t *testing.T, probe ...string) {
+	if out, err := exec.Command(probe[0], probe[1:]...).CombinedOutput(); err != nil {
+		if *all {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		t.Skipf("it is not installed: %v", err)
 	}
 }
 
