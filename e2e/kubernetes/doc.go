@@ -13,5 +13,5 @@
 // -apiserver, -pontoon and -etcd-dir name programs that are already built.
 //
 // apiserver.go starts the apiserver, and world.go has its clients: they change objects, watch them, and
-// compare at the end.
+// compare at the end. Package storage runs Kubernetes' own tests of its storage layer.
 package kubernetes
