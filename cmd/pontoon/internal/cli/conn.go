@@ -131,13 +131,17 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 	first := o.Endpoints[0]
 	secure := o.tls.TrustedCAFile != "" || o.tls.CertFile != "" || o.tls.InsecureSkipVerify || strings.HasPrefix(first, "https://")
 	// A node's owner socket never uses TLS, whatever the operator's environment sets for its ports.
-	if owner := strings.HasPrefix(first, "unix:") && strings.HasSuffix(first, node.OwnerSocketName); secure && !owner {
+	owner := strings.HasPrefix(first, "unix:") && strings.HasSuffix(first, node.OwnerSocketName)
+	if secure && !owner {
 		if cfg.TLS, err = ClientTLS(o.tls, o.Endpoints); err != nil {
 			return cfg, &UsageError{fmt.Errorf("failed to load --cacert, --cert or --key: %w", err)}
 		}
 	}
 	cfg.DialTimeout = o.Timeout // for the login
 	o.etcdctl.into(&cfg)
+	if owner && len(o.Endpoints) == 1 {
+		return cfg, nil // it needs no login either, which fails without a quorum or with a lost password
+	}
 	if cfg.Token = o.etcdctl.token; cfg.Token != "" {
 		return cfg, nil // as in etcdctl, a token takes precedence over a user
 	}
@@ -324,7 +328,7 @@ func (a *Conn) QueryPlan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 		a.Names[id], a.Gone[id] = n.GetNode().GetName(), n.GetNode().GetState() == pontoonpb.NodeState_NODE_GONE
 	}
 	if err != nil {
-		return nil, unanswered(err)
+		return nil, a.explainOldLeader(ctx, q, unanswered(err))
 	}
 	return p, a.correctForOldLeader(q, p)
 }

@@ -70,3 +70,13 @@ func TestOwnerSocketWithoutTLS(t *testing.T) {
 		}
 	}
 }
+
+// TestOwnerSocketWithoutLogin: neither does a user, whose login may be the very thing that fails.
+func TestOwnerSocketWithoutLogin(t *testing.T) {
+	for endpoint, want := range map[string]string{"unix:///data/owner.sock": "", "unix:///run/clients": "root"} {
+		o := ConnOptions{Endpoints: []string{endpoint}, Login: Login{User: "root:pw"}}
+		if cfg, err := o.config(); err != nil || cfg.Username != want {
+			t.Errorf("%s: got the user %q and %v, want %q", endpoint, cfg.Username, err, want)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -8,6 +9,8 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // During an upgrade, a command may reach a node and a placement leader that both run the previous release. Neither
@@ -35,6 +38,21 @@ func (a *Conn) correctForOldLeader(q *pontoonpb.PlanQuery, p *pontoonpb.PlanRepl
 	}
 	_, err := a.nodesLacking(catalog.Required(&pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_Plan{Plan: q}}), p)
 	return err
+}
+
+// explainOldLeader replaces the rejection of a plan query if that needs a feature which some node lacks. An earlier release
+// says only that it cannot parse the query.
+func (a *Conn) explainOldLeader(ctx context.Context, q *pontoonpb.PlanQuery, rejection error) error {
+	required := catalog.Required(&pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_Plan{Plan: q}})
+	if len(required) == 0 || status.Code(rejection) != codes.InvalidArgument {
+		return rejection
+	}
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return rejection
+	}
+	_, unready := a.nodesLacking(required, p)
+	return cmp.Or(unready, rejection)
 }
 
 // nodesLacking names the nodes that have registered without some of the features, and returns the error for using those.

@@ -49,7 +49,7 @@ func (l *Login) into(cfg *clientv3.Config) error {
 
 // loginNeedsQuorum is the remedy for a login that timed out.
 const loginNeedsQuorum = "logins fail while the placement group has no quorum: run this command on a node, " +
-	"without --user and with --endpoints unix://DATA-DIR/" + node.OwnerSocketName
+	"with --endpoints unix://DATA-DIR/" + node.OwnerSocketName
 
 // remedy says what to do if a command was refused because of its user.
 func (l *Login) remedy(text string) string {
