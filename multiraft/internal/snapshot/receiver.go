@@ -136,6 +136,8 @@ func (r *Receiver) begin(from ids.NodeID, t Trailer, c call) error {
 	if r.mu.closed {
 		return errClosed
 	}
+	r.forgetRejectionsLocked()
+	r.noteRetryLocked(t.Range, header.To)
 	if r.mu.incoming[t.Range] != nil || len(r.mu.incoming) > importsMax || len(r.mu.incoming) == importsMax && !header.Repair {
 		return errTooMany
 	}
@@ -144,7 +146,6 @@ func (r *Receiver) begin(from ids.NodeID, t Trailer, c call) error {
 			return errOverlapping
 		}
 	}
-	r.forgetRejectionsLocked()
 	ctx, abort := context.WithCancelCause(context.Background())
 	r.mu.incoming[t.Range], in.abort = in, abort
 	r.running.Go(func() {

@@ -132,6 +132,8 @@ func (r *Receiver) claimForReplay(a Append, disk room) (admission Admission, fir
 	case Admitted:
 		r.mu.replays[a.Range] = replayClaim{bytes: needed, forQuorum: disk.forQuorum, began: claim.began, renewed: now}
 		delete(r.mu.rejected, a.Range)
+	case Queued:
+		r.noteRetryLocked(a.Range, a.Replica)
 	case Refused:
 		delete(r.mu.replays, a.Range)
 		r.forgetRejectionsLocked()

@@ -25,7 +25,7 @@ import (
 var smallBytes = threshold.New("snapshot.smallBytes", 1<<20, 64)
 
 // crampedAfter is how long a replica's snapshots must not fit before it is given up. Compactions may free space
-// meanwhile. A rejection is forgotten if no other follows within that time.
+// meanwhile. A rejection is forgotten if the sender does not retry within that time.
 const crampedAfter = time.Minute
 
 // freeEvery is the pause between the defragmentations that rejections start. They may come several times a second.
@@ -50,7 +50,8 @@ func Busy(err error) bool {
 type rejection struct {
 	replica     ids.ReplicaID
 	first, last time.Time
-	index       uint64 // of the last one
+	retried     time.Time // the last attempt, even if that had to wait, or failed for another reason
+	index       uint64    // of the last one
 	lacks       int64
 	misjudged   bool // the last one was admitted, so its estimate was too low
 }
@@ -205,17 +206,34 @@ func (r *Receiver) freeGarbageLocked() {
 func (r *Receiver) noteSpaceLocked(in *incoming, err error) (first bool) {
 	h := &in.header
 	id := h.State.Descriptor.ID
-	if !errors.Is(err, errNoSpace) {
-		delete(r.mu.rejected, id)
-		return false
+	admitted := in.claimed > 0
+	if errors.Is(err, errNoSpace) {
+		return r.rejectLocked(id, rejection{replica: h.To, index: h.State.Applied.Index, lacks: in.lacks, misjudged: admitted})
 	}
-	return r.rejectLocked(id, rejection{replica: h.To, index: h.State.Applied.Index, lacks: in.lacks, misjudged: in.claimed > 0})
+	// Only a snapshot that fits ends the series. One that had to wait, or broke off, says nothing about its size, unless
+	// it was admitted by an estimate that has been right so far.
+	fits := err == nil || admitted && !r.mu.rejected[id].misjudged
+	if fits {
+		delete(r.mu.rejected, id)
+	} else {
+		r.noteRetryLocked(id, h.To)
+	}
+	return false
+}
+
+// noteRetryLocked keeps a replica's series of rejections, if it has one, from being forgotten.
+func (r *Receiver) noteRetryLocked(id ids.RangeID, replica ids.ReplicaID) {
+	if series, found := r.mu.rejected[id]; found && series.replica == replica {
+		series.retried = time.Now()
+		r.mu.rejected[id] = series
+	}
 }
 
 // rejectLocked adds a rejection to its replica's series, and reports whether it is the first.
 func (r *Receiver) rejectLocked(id ids.RangeID, latest rejection) (first bool) {
 	earlier := r.mu.rejected[id]
 	latest.last = time.Now()
+	latest.retried = latest.last
 	latest.first = earlier.first
 	first = earlier.replica != latest.replica
 	if first {
@@ -229,7 +247,7 @@ func (r *Receiver) rejectLocked(id ids.RangeID, latest rejection) (first bool) {
 // forgetRejectionsLocked ends the series whose senders have stopped retrying.
 func (r *Receiver) forgetRejectionsLocked() {
 	maps.DeleteFunc(r.mu.rejected, func(id ids.RangeID, series rejection) bool {
-		return r.mu.incoming[id] == nil && time.Since(series.last) > crampedAfter
+		return r.mu.incoming[id] == nil && time.Since(series.retried) > crampedAfter
 	})
 }
 
