@@ -21,6 +21,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// keyBytesMax is the --max-key-bytes of a fake.
+const keyBytesMax = 64 << 10
+
 // fake is a minimal etcd with the settings of package gate. Its world's mutex guards it.
 type fake struct {
 	id              uint64
@@ -184,6 +187,11 @@ func (f *fake) txn(r *pb.TxnRequest) (*pb.TxnResponse, error) {
 		return nil, rpctypes.ErrGRPCTooManyOps
 	} else if proto.Size(r) > 3<<19 {
 		return nil, rpctypes.ErrGRPCRequestTooLarge
+	}
+	for _, op := range r.GetSuccess() {
+		if len(op.GetRequestPut().GetKey()) > keyBytesMax {
+			return nil, status.Error(codes.InvalidArgument, "pontoon: the key is too long for --max-key-bytes")
+		}
 	}
 	ops, succeeded := f.branch(r)
 	resp, all := &pb.TxnResponse{Succeeded: succeeded}, slices.Clone(ops)

@@ -1,12 +1,14 @@
 package adopt
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
@@ -92,6 +94,22 @@ func checkVersion(ctx context.Context, src *store) error {
 	return err
 }
 
+// probeKeyLength checks that the destination accepts a key of the source, which is given without its prefix. The probe
+// names a key among the records, because the destination's prefix may be closed.
+func probeKeyLength(ctx context.Context, dst *store, p *Plan, key []byte) error {
+	record, length := []byte(RecordPrefix+p.Name), len(p.As)+len(key)
+	if length <= len(record) {
+		return nil
+	}
+	padded := append(bytes.Clone(record), make([]byte, length-len(record))...)
+	_, err := dst.Txn(ctx, probe(record, putOp(padded, nil, 0)))
+	if err != nil && strings.Contains(err.Error(), "--max-key-bytes") {
+		return fmt.Errorf("the key that starts with %.100q is too long for the destination: delete it, "+
+			"or raise --max-key-bytes to at least %d on all nodes there", p.Prefix+string(key), length)
+	}
+	return err
+}
+
 // survey counts the source's keys, and checks that the destination accepts their sizes and leases.
 func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) (err error) {
 	var ids []int64
@@ -105,6 +123,7 @@ func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) (err err
 		leases[id] = true
 	}
 	var largest int64
+	var longest []byte
 	err = a.pacedScan(ctx, src, p.spans(), func(page *page) error {
 		for _, kv := range page.kvs {
 			if err := p.checkKey(kv); err != nil {
@@ -112,6 +131,9 @@ func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) (err err
 			}
 			leases[kv.Lease] = true
 			largest = max(largest, size(kv))
+			if len(kv.Key) > len(longest) {
+				longest = bytes.Clone(kv.Key)
+			}
 			if p.ordered(kv) {
 				puts := len(p.changesAfter(kv, 0))
 				p.OrderTime += time.Duration(puts) * stepTime
@@ -131,6 +153,9 @@ func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) (err err
 	if _, err := dst.Txn(ctx, probe(key, putOp(key, make([]byte, largest), 0))); tooLarge(err) {
 		return fmt.Errorf("%w: raise its --max-request-bytes to at least %d", err, largest+recordBytes)
 	} else if err != nil {
+		return err
+	}
+	if err := probeKeyLength(ctx, dst, p, longest); err != nil {
 		return err
 	}
 	delete(leases, 0)

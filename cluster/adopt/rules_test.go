@@ -82,6 +82,22 @@ func TestPlanRejects(t *testing.T) {
 	}
 }
 
+// TestPlanChecksKeyLength: a key has to fit the destination's limit with its new prefix.
+func TestPlanChecksKeyLength(t *testing.T) {
+	for _, excess := range []int{0, 1} {
+		inWorld(t, 1, layouts[0], func(w *world) {
+			w.sources["a"].put("/r/"+strings.Repeat("x", keyBytesMax-len("/blue/")+excess), "", 0)
+			_, err := w.adopter(unlimited).Plan(w.t.Context(), Spec{Name: "a", Prefix: "/r/", As: "/blue/"})
+			if excess == 0 {
+				w.must(err)
+				return
+			}
+			w.wantError(err, `"/r/xxx`)
+			w.wantError(err, "--max-key-bytes to at least 65537")
+		})
+	}
+}
+
 func TestAdoptionsThatDrawTheSameHeldTTL(t *testing.T) {
 	following(t, func(w *world, src *fake) {
 		w.sources["b"] = src

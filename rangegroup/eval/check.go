@@ -19,6 +19,9 @@ import (
 type Limits struct {
 	MaxTxnOps       int // operations in a branch (--max-txn-ops)
 	MaxRequestBytes int // encoded size of a request that writes (--max-request-bytes)
+	// MaxKeyBytes limits the keys of puts (--max-key-bytes), because the engine keeps some keys of each table in memory.
+	// 0 means no limit, as in etcd. Nodes may differ in it, so only the node that a client has called may check it.
+	MaxKeyBytes int
 }
 
 // DefaultLimits are etcd's.
@@ -56,7 +59,7 @@ func CheckRangeStream(r *pb.RangeRequest) error {
 
 // CheckPut checks what needs no state.
 func CheckPut(r *pb.PutRequest, limits Limits) error {
-	if err := checkPut(r); err != nil {
+	if err := checkPut(r, limits); err != nil {
 		return err
 	}
 	// Computing the size walks the message; small puts are seen to be small without that.
@@ -80,7 +83,7 @@ func CheckDelete(r *pb.DeleteRangeRequest, limits Limits) error {
 // CheckTxn checks what needs no state, in both branches: number of operations, keys of comparisons,
 // operations, duplicate keys, size.
 func CheckTxn(r *pb.TxnRequest, limits Limits) error {
-	if err := checkTxn(r, limits.MaxTxnOps); err != nil {
+	if err := checkTxn(r, limits); err != nil {
 		return err
 	}
 	for _, ops := range [][]*pb.RequestOp{r.Success, r.Failure} {
@@ -107,7 +110,7 @@ func ReadOnly(r *pb.TxnRequest) bool {
 	return true
 }
 
-func checkPut(r *pb.PutRequest) error {
+func checkPut(r *pb.PutRequest, limits Limits) error {
 	switch {
 	case len(r.GetKey()) == 0:
 		return rpctypes.ErrGRPCEmptyKey
@@ -115,8 +118,20 @@ func checkPut(r *pb.PutRequest) error {
 		return rpctypes.ErrGRPCValueProvided
 	case r.IgnoreLease && r.Lease != 0:
 		return rpctypes.ErrGRPCLeaseProvided
+	case limits.MaxKeyBytes > 0 && len(r.Key) > limits.MaxKeyBytes:
+		return errKeyTooLong(r.Key, limits.MaxKeyBytes)
 	}
 	return nil
+}
+
+// shownKeyBytes is how much of a key an error quotes.
+const shownKeyBytes = 100
+
+func errKeyTooLong(key []byte, limit int) error {
+	start := key[:min(len(key), shownKeyBytes)]
+	return status.Errorf(codes.InvalidArgument,
+		"pontoon: the key that starts with %q is too long: it has %d bytes, and --max-key-bytes is %d; "+
+			"use a shorter key, or raise the flag on all nodes", start, len(key), limit)
 }
 
 func checkDelete(r *pb.DeleteRangeRequest) error {
@@ -126,13 +141,14 @@ func checkDelete(r *pb.DeleteRangeRequest) error {
 	return nil
 }
 
-// checkTxn allows limit operations, and to nested txns only what the longest of the three lists leaves of it,
-// which bounds the depth as well.
-func checkTxn(r *pb.TxnRequest, limit int) error {
+// checkTxn allows limits.MaxTxnOps operations, and to nested txns only what the longest of the three lists leaves of
+// them, which bounds the depth as well.
+func checkTxn(r *pb.TxnRequest, limits Limits) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
-	if longest > limit {
+	if longest > limits.MaxTxnOps {
 		return rpctypes.ErrGRPCTooManyOps
 	}
+	limits.MaxTxnOps -= longest
 	for _, c := range r.GetCompare() {
 		if len(c.GetKey()) == 0 {
 			return rpctypes.ErrGRPCEmptyKey
@@ -140,7 +156,7 @@ func checkTxn(r *pb.TxnRequest, limit int) error {
 	}
 	for _, ops := range [][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range ops {
-			if err := checkOp(op, limit-longest); err != nil {
+			if err := checkOp(op, limits); err != nil {
 				return err
 			}
 		}
@@ -148,16 +164,16 @@ func checkTxn(r *pb.TxnRequest, limit int) error {
 	return nil
 }
 
-func checkOp(op *pb.RequestOp, limit int) error {
+func checkOp(op *pb.RequestOp, limits Limits) error {
 	switch o := op.GetRequest().(type) {
 	case *pb.RequestOp_RequestRange:
 		return CheckRange(o.RequestRange)
 	case *pb.RequestOp_RequestPut:
-		return checkPut(o.RequestPut)
+		return checkPut(o.RequestPut, limits)
 	case *pb.RequestOp_RequestDeleteRange:
 		return checkDelete(o.RequestDeleteRange)
 	case *pb.RequestOp_RequestTxn:
-		return checkTxn(o.RequestTxn, limit)
+		return checkTxn(o.RequestTxn, limits)
 	}
 	return rpctypes.ErrGRPCKeyNotFound // etcd's word for an operation without a request
 }

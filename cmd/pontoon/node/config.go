@@ -188,6 +188,7 @@ type Auth struct {
 type Limits struct {
 	MaxTxnOps       uint // operations in one transaction
 	MaxRequestBytes uint // size of one client request
+	MaxKeyBytes     uint // size of a key that a client puts
 	// QuotaBytes is the size of the node's data at which the node counts as full (see alarms.go). 0 means no
 	// limit: a Pontoon node may use its whole disk.
 	QuotaBytes           int64
@@ -347,6 +348,7 @@ func Default() Config {
 		Limits: Limits{
 			MaxTxnOps:            128,
 			MaxRequestBytes:      1536 << 10,
+			MaxKeyBytes:          64 << 10,
 			MaxConcurrentStreams: 1<<32 - 1,
 			MaxLearners:          1,
 		},

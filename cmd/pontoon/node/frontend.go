@@ -234,7 +234,7 @@ func (f *frontend) newServices() (*api.Services, error) {
 	n.problems.Watch(func() []problem.Problem { return tenantProblems(n) })
 	return api.New(api.Config{
 		ClusterID: n.id.ClusterID, Node: n.id.Node,
-		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes)},
+		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes), MaxKeyBytes: int(c.MaxKeyBytes)},
 		ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
 		CertAuth: c.ClientTLS.ClientCertAuth,
 		Logger:   n.log, Registerer: c.Registerer,

@@ -220,6 +220,9 @@ func (c *Config) checkTimes() *ConfigError {
 // would stop for ever.
 const RequestBytesMax = 12 << 20
 
+// keyBytesMin is the least value of --max-key-bytes. Commands such as adopt store their own records as keys.
+const keyBytesMin = 1 << 10
+
 // engineBytesMin is the least size of the cache and of a memtable. Pebble panics if one is too small for its own header.
 var engineBytesMin = threshold.New("node.engineBytesMin", 1<<20, 32<<10)
 
@@ -236,6 +239,8 @@ func (c *Config) checkLimits() *ConfigError {
 		return invalid("max-txn-ops", "must be positive").Fix("etcd's default is 128")
 	case c.MaxRequestBytes == 0 || c.MaxRequestBytes > RequestBytesMax:
 		return invalid("max-request-bytes", "%d is out of range", c.MaxRequestBytes).Fix("expected 1 to %d", RequestBytesMax)
+	case c.MaxKeyBytes < keyBytesMin || c.MaxKeyBytes > RequestBytesMax:
+		return invalid("max-key-bytes", "%d is out of range", c.MaxKeyBytes).Fix("expected %d to %d", keyBytesMin, RequestBytesMax)
 	case c.MemoryLimit < 0 || c.MemoryLimit > 0 && c.MemoryLimit < memoryLimitMin:
 		return invalid("memory-limit", "%d is too small", c.MemoryLimit).
 			Fix("use at least %d MiB, or 0 for no limit", memoryLimitMin>>20)

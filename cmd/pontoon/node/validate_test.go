@@ -46,6 +46,8 @@ func TestValidateNamesFlagAndRemedy(t *testing.T) {
 		{"election-timeout", func(c *Config) { c.ElectionTimeout = time.Minute }},
 		{"sequencer-proof", func(c *Config) { c.SequencerProof = "hope" }},
 		{"leader-policy", func(c *Config) { c.LeaderPolicy = "chaos" }},
+		{"max-key-bytes", func(c *Config) { c.MaxKeyBytes = 0 }},
+		{"max-key-bytes", func(c *Config) { c.MaxKeyBytes = 1 << 30 }},
 		{"max-txn-ops", func(c *Config) { c.MaxTxnOps = 0 }},
 		{"max-request-bytes", func(c *Config) { c.MaxRequestBytes = 1 << 30 }},
 		// An entry of this size would never reach a follower.

@@ -155,6 +155,8 @@ func (o *serverOptions) limitFlags(fs *pflag.FlagSet) {
 		"maximum number of learner (non-voting) members")
 	fs.UintVar(&c.MaxRequestBytes, "max-request-bytes", c.MaxRequestBytes, "maximum size of a client request, in bytes")
 	cli.AcceptUnits(fs, "max-request-bytes")
+	fs.UintVar(&c.MaxKeyBytes, "max-key-bytes", c.MaxKeyBytes, "maximum size of a key that a client puts, in bytes")
+	cli.AcceptUnits(fs, "max-key-bytes")
 	fs.Uint32Var(&c.MaxConcurrentStreams, "max-concurrent-streams", c.MaxConcurrentStreams, "maximum concurrent streams per client connection")
 	fs.DurationVar(&c.WatchProgressInterval, "watch-progress-notify-interval", c.WatchProgressInterval, "interval between progress notifications "+
 		"to watchers that request them")
