@@ -80,9 +80,13 @@ func (svc *Services) CheckRange(ctx context.Context, id ids.RangeID, slowly bool
 	return svc.admin.RangeCheck(ctx, &pontoonpb.RangeCheckRequest{RangeId: uint64(id), Slowly: slowly})
 }
 
-// OldestRead returns the least revision that a stream or a watcher of any node still reads. It returns 0 if
-// a node does not answer, since that node may have readers that are behind.
-func (svc *Services) OldestRead(ctx context.Context) ids.Revision { return svc.admin.OldestRead(ctx) }
+// KeepFrom asks all nodes from which revision on compacted history has to stay; see rangegroup.Deps.
+func (svc *Services) KeepFrom(ctx context.Context) ids.Revision { return svc.admin.KeepFrom(ctx) }
+
+// Rooms asks the live nodes how much they have written, and how much room they have left.
+func (svc *Services) Rooms(ctx context.Context) map[ids.NodeID]*pontoonpb.NodeRoom {
+	return svc.admin.Rooms(ctx)
+}
 
 // CollectCompacted makes all nodes remove the compacted history that no backup holds, without waiting for its readers.
 // It gives up after a few seconds.

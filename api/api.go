@@ -35,6 +35,8 @@ type Ranges interface {
 	Hash(ctx context.Context, r ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error)
 	Quarantine(r ids.RangeID, replica ids.ReplicaID)
 	CollectNow(ctx context.Context, floor ids.Revision) error
+	ExpiredFloor() ids.Revision
+	Room() (written uint64, left int64)
 }
 
 // Cluster is what the services need to know about the cluster as a whole. The methods without a context

@@ -200,6 +200,10 @@ func (n *fakeNode) Hash(context.Context, ids.RangeID, uint64) (uint64, ids.Repli
 
 func (n *fakeNode) Quarantine(ids.RangeID, ids.ReplicaID) {}
 
+func (n *fakeNode) ExpiredFloor() ids.Revision { return 0 }
+
+func (n *fakeNode) Room() (written uint64, left int64) { return 0, 1 << 40 }
+
 func (n *fakeNode) CollectNow(_ context.Context, floor ids.Revision) error {
 	n.collected = append(n.collected, floor)
 	return nil

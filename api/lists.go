@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/router"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -34,6 +35,8 @@ const (
 	chunkBytes = 4 << 20
 	// wholePageBytes is the size up to which a page takes less memory whole than in pieces.
 	wholePageBytes = chunkBytes / (wholeCopies - 1)
+	// restartsMax is how often a list starts over because the history of its revision was removed.
+	restartsMax = 3
 )
 
 // isSmall reports whether a read has few keys in memory. One that sorts first may hold more than its limit.
@@ -127,7 +130,7 @@ func (svc *Services) large(ctx context.Context, r *pb.RangeRequest, each int64) 
 	if r.Limit > 0 && r.Limit <= wholePageBytes/max(each, 1) {
 		l.shortPage, l.expected = true, max(l.expected, (r.Limit+1)*each*5/4)
 	}
-	for {
+	for restarts := 0; ; {
 		g, err := svc.memory.Take(
 			ctx, budget.Lists, l.flow, min(l.need(l.expected), svc.memory.Most(budget.Lists)),
 		)
@@ -141,6 +144,13 @@ func (svc *Services) large(ctx context.Context, r *pb.RangeRequest, each int64) 
 			return resp, nil
 		}
 		l.grant.Done()
+		// Nothing has been sent yet, so a list that names no revision can be read at a newer one.
+		overtaken := r.Revision <= 0 && errors.Is(err, rpctypes.ErrGRPCCompacted)
+		if overtaken && restarts < restartsMax {
+			restarts++
+			l.bytes = 0
+			continue
+		}
 		if !errors.Is(err, errMore) {
 			return nil, err
 		}

@@ -3,7 +3,9 @@ package rangegroup
 import (
 	"context"
 	"errors"
+	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -14,8 +16,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// collector turns the logical compaction floor F into free space on the disk. Once no reader needs the
-// history below F (see retention.go), the leaders of ranges with such versions replicate a physical floor G.
+// collector turns the logical compaction floor F into free space on the disk. Once no reader needs the history below F, or a
+// node cannot keep it any longer (see retention.go), the leaders of ranges with such versions replicate a physical floor G.
 // G = min(F, the leader's claim, the holds of backups).
 //
 // A replica that applies G refuses older reads from that moment on. It then removes in the background the
@@ -27,6 +29,8 @@ type collector struct {
 	wg     sync.WaitGroup
 	queue  *gcQueue
 	work   chan struct{} // signaled when the queue changes
+
+	expired atomic.Int64 // see Host.ExpiredFloor
 }
 
 // gcDepth is how many spans are collected at once to catch up on cold data. Each has one read in flight, whereas
@@ -62,21 +66,47 @@ func (c *collector) stop() {
 
 // runFloors watches F, and asks the ranges led here to follow it as far as readers allow.
 func (c *collector) runFloors() {
-	var floors floorHistory
-	var tried ids.Revision
-	raised := c.h.clock.Now()
+	var (
+		floors  floorHistory
+		tried   ids.Revision // the settled floor of the last poll
+		reached ids.Revision // the floor that the ranges were last asked to follow
+		held    bool         // the last poll has kept a range from the settled floor
+	)
+	polled := c.h.clock.Now()
+	repeated, measured := polled, polled
+	room := int64(math.MaxInt64)
 	period := min(gcPeriod, max(c.h.cfg.Retention/4, 100*time.Millisecond))
 	for clock.Rest(c.ctx, min(period, beat)) {
 		now := c.h.clock.Now()
 		c.reportBacklog()
-		keep, soon := c.retention()
-		expired, settled := floors.advance(now, c.h.seq.Floor(), keep)
-		// The same floor is proposed again periodically: last time, a range may have had a reader, no leader, or a
-		// leader on another node.
-		if settled > 0 && (soon || now-raised >= period || settled > tried && now-raised >= readGrace) {
-			raised, tried = now, settled
-			c.raise(c.unread(expired, settled))
+		if len(floors.recent) > 0 && now-measured >= roomEvery {
+			_, room = c.h.Room()
+			measured = now
 		}
+		keep, soon := c.retention()
+		expired, settled := floors.advance(seenFloor{at: now, written: c.h.engine.Written(), floor: c.h.seq.Floor()}, keep, room)
+		c.expired.Store(int64(expired))
+		if settled <= 0 {
+			continue
+		}
+		if soon || expired > reached { // this must not wait for a poll, which takes long if a member is silent
+			reached = max(reached, expired)
+			c.raise(expired)
+		}
+		// The same floor is proposed again periodically: last time, a range may have had no leader, a leader on another
+		// node, or a backup's hold.
+		repeat := now-repeated >= period
+		poll := (held || settled > tried) && now-polled >= pollEvery
+		if !repeat && !poll {
+			continue
+		}
+		var floor ids.Revision
+		floor, held = c.collectable(expired, settled)
+		if repeat || floor > reached {
+			repeated = now
+			c.raise(floor)
+		}
+		polled, tried, reached = now, settled, floor
 	}
 }
 

@@ -28,7 +28,7 @@ import (
 type Config struct {
 	Node ids.NodeID
 	// Retention limits how long compacted history stays on disk for reads that began before the compaction, and for
-	// lagging watchers (default 5 min). Without such readers it is removed earlier; see Deps.OldestRead.
+	// lagging watchers (default 5 min). Without such readers, or without room, it is removed earlier; see retention.go.
 	Retention time.Duration
 	Logger    *zap.Logger
 }
@@ -49,9 +49,11 @@ type Deps struct {
 	// Full reports whether any node is out of disk space or quota. History is then removed as soon as a compaction
 	// allows it. Nil: never.
 	Full func() bool
-	// OldestRead returns the least revision that a reader on any node still needs, or 0 if that is unknown.
-	// Nil: always unknown.
-	OldestRead func(context.Context) ids.Revision
+	// Room returns how many more bytes this node can take before it is full. Nil: unlimited.
+	Room func() int64
+	// KeepFrom asks all nodes from which revision on history has to stay: that of the oldest reader, or the greatest
+	// ExpiredFloor if that is higher. Nil: all history stays until it expires on this node.
+	KeepFrom func(context.Context) ids.Revision
 	// Led, if set, is called when a range with a local replica has a new leader. It must not block.
 	Led func(Led)
 	// Changed, if set, is called when the descriptors of local replicas have changed, or when new ranges were created.
@@ -93,7 +95,8 @@ type Host struct {
 	stopGroup  func(ids.RangeID) error
 	full       func() bool  // nil: never
 	collecting atomic.Int32 // number of calls that wait until compacted history is removed
-	oldestRead func(context.Context) ids.Revision
+	room       func() int64 // nil: unlimited
+	keepFrom   func(context.Context) ids.Revision
 	heat       *heat.Sampler
 	ahead      aheadReporter
 	gc         *collector
@@ -122,7 +125,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 		cfg: cfg, engine: deps.Engine, groups: deps.Groups, seq: deps.Sequencer, clock: deps.Clock,
 		metrics: deps.Metrics, log: cfg.Logger, changed: deps.Changed,
 		frozen: deps.Frozen, full: deps.Full, heat: deps.Heat, stopGroup: deps.Groups.Remove,
-		oldestRead: deps.OldestRead, doomed: deps.Doomed, replicas: registry.New[*Replica](),
+		room: deps.Room, keepFrom: deps.KeepFrom, doomed: deps.Doomed, replicas: registry.New[*Replica](),
 	}
 	h.leadership = func(r *Replica, s multiraft.Status) {
 		if deps.Led != nil {
@@ -351,9 +354,7 @@ func (h *Host) Read(
 		return eval.Part{}, r.replacing()
 	}
 	if at < s.gcFloor {
-		return eval.Part{}, &ids.UnavailableError{
-			Range: id, Reason: fmt.Sprintf("revision %d has been garbage-collected; the oldest available is %d", at, s.gcFloor),
-		}
+		return eval.Part{}, errCollected(id, at, s.gcFloor)
 	}
 	if counter != nil {
 		if counter.Oldest() < s.gcFloor {

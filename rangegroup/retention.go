@@ -2,7 +2,11 @@ package rangegroup
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -22,46 +26,98 @@ const beat = 250 * time.Millisecond
 // readers; one that takes longer is retried.
 const readGrace = 2 * time.Second
 
+// pollEvery is how often a leader asks the other nodes about history that it has to keep. Any of them may be running out
+// of room.
+const pollEvery = 2 * time.Second
+
+// roomEvery is how often the node's room is measured while a floor has not expired.
+const roomEvery = time.Second
+
+// roomDivisor sets the part of its remaining room that a node may write before a floor expires. The rest has to last until
+// the leaders have polled, the history is removed, and the engine has freed its space.
+const roomDivisor = 4
+
 // floorHistory remembers when each recent compaction floor was first seen.
+//
+// Readers may keep the history below a floor until that floor expires. It does so after the retention time, or earlier if
+// the node is running out of room. The limit in time alone would let one paused watcher fill the disk.
 type floorHistory struct {
 	recent  []seenFloor // in ascending order
 	expired ids.Revision
 }
 
+// seenFloor is an observation of the compaction floor.
 type seenFloor struct {
-	at    time.Duration
-	floor ids.Revision
+	at      time.Duration
+	written uint64 // the bytes that the node had written by then
+	floor   ids.Revision
 }
 
-// advance records the current floor. expired is the greatest floor that is at least keep old, and settled the greatest
-// that is at least keep or readGrace old.
-func (fh *floorHistory) advance(now time.Duration, floor ids.Revision, keep time.Duration) (expired, settled ids.Revision) {
-	if n := len(fh.recent); floor > fh.expired && (n == 0 || floor > fh.recent[n-1].floor) {
-		fh.recent = append(fh.recent, seenFloor{now, floor})
+// advance records the current floor. room is how many more bytes the node can take. expired is the greatest floor that has
+// expired, and settled the greatest that has expired or is at least readGrace old.
+func (fh *floorHistory) advance(now seenFloor, keep time.Duration, room int64) (expired, settled ids.Revision) {
+	if n := len(fh.recent); now.floor > fh.expired && (n == 0 || now.floor > fh.recent[n-1].floor) {
+		fh.recent = append(fh.recent, now)
 	}
-	for len(fh.recent) > 0 && now-fh.recent[0].at >= keep {
+	for len(fh.recent) > 0 && fh.recent[0].expires(now, keep, room) {
 		fh.expired, fh.recent = fh.recent[0].floor, fh.recent[1:]
 	}
 	for _, f := range slices.Backward(fh.recent) {
-		if now-f.at >= readGrace {
+		if now.at-f.at >= readGrace {
 			return fh.expired, f.floor
 		}
 	}
 	return fh.expired, fh.expired
 }
 
-// unread returns the floor between expired and settled below which no reader needs history.
-func (c *collector) unread(expired, settled ids.Revision) ids.Revision {
+func (f seenFloor) expires(now seenFloor, keep time.Duration, room int64) bool {
+	age, written := now.at-f.at, int64(now.written-f.written)
+	if age >= readGrace && written >= room/roomDivisor {
+		return true // the node is running out of room
+	}
+	return age >= keep
+}
+
+// ExpiredFloor returns the greatest compaction floor below which this node no longer keeps history for readers.
+func (h *Host) ExpiredFloor() ids.Revision { return ids.Revision(h.gc.expired.Load()) }
+
+// Room returns the bytes that the node has written since it started, and how many more it can take.
+func (h *Host) Room() (written uint64, left int64) {
+	if h.room == nil {
+		return h.engine.Written(), math.MaxInt64
+	}
+	return h.engine.Written(), h.room()
+}
+
+// collectable returns the floor between expired and settled below which history may be removed. held reports that a range
+// led here has more to remove once readers allow it.
+func (c *collector) collectable(expired, settled ids.Revision) (floor ids.Revision, held bool) {
 	waits := func(r *Replica) bool {
 		return r.behind(r.shared.Load(), settled) && r.raft().Role == multiraft.Leader
 	}
 	// Until an upgrade is finished, backups cannot hold history and rely on the retention time.
-	if settled == expired || c.h.oldestRead == nil || !c.h.seq.KeepsReplaced() || !slices.ContainsFunc(c.h.replicas.All(), waits) {
-		return expired
+	if settled == expired || c.h.keepFrom == nil || !c.h.seq.KeepsReplaced() || !slices.ContainsFunc(c.h.replicas.All(), waits) {
+		return expired, false
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, confirmTimeout)
 	defer cancel()
-	return max(expired, min(settled, c.h.oldestRead(ctx)))
+	floor = max(expired, min(settled, c.h.keepFrom(ctx)))
+	return floor, floor < settled
+}
+
+// collectedText is in the error of a read whose history is gone. Nodes match on it.
+const collectedText = "has been garbage-collected"
+
+// errCollected is retryable, because most reads can start over at a newer revision.
+func errCollected(id ids.RangeID, at, floor ids.Revision) error {
+	return &ids.UnavailableError{Range: id, Reason: fmt.Sprintf("revision %d %s; the oldest available is %d", at, collectedText, floor)}
+}
+
+// IsCollected reports whether a read has failed because the range has removed the history of its revision. The error may
+// come from another node.
+func IsCollected(err error) bool {
+	unavailable, ok := errors.AsType[*ids.UnavailableError](err)
+	return ok && strings.Contains(unavailable.Reason, collectedText)
 }
 
 // retention returns how long compacted history is kept now, and whether its removal is urgent.

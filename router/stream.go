@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -31,6 +32,9 @@ const (
 // revision, each about as large as the greatest allowed request. The last chunk has a header with the
 // revision, the count and "more". It reads the next chunk when send has returned, and does not change one that
 // it has passed, so send may queue it.
+//
+// A stream outlives a compaction while the nodes have room for its history. If that is removed, the error is
+// rpctypes.ErrGRPCCompacted.
 func (c *Client) Stream(ctx context.Context, req *pb.RangeRequest, send func(*pb.RangeResponse) error) error {
 	return c.stream(ctx, req, c.cfg.ChunkBytes, send)
 }
@@ -311,6 +315,9 @@ func (rd *reader) atRevision(at ids.Revision, q eval.Query, attempt int) (*Route
 		return nil, 0, err
 	}
 	err = rd.run(s)
+	if rangegroup.IsCollected(err) {
+		return nil, 0, rpctypes.ErrGRPCCompacted // the revision is fixed, so a retry would fail too
+	}
 	all, _ := s.result()
 	rd.resp = &pb.RangeResponse{Kvs: all.KVs, Count: all.Count}
 	return rd.failed, rd.asked, err

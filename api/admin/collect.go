@@ -41,13 +41,10 @@ func (s *Service) CollectAll(ctx context.Context, floor int64) error {
 				return err
 			}
 		}
-		members, err := s.deps.Cluster.Members(ctx, false)
+		members, err := s.liveMembers(ctx)
 		if err != nil {
 			return s.deps.ClusterError(ctx, err)
 		}
-		members = slices.DeleteFunc(members, func(m Member) bool {
-			return m.ID != s.deps.Node && !s.deps.Client.Alive(m.ID)
-		})
 		left := false
 		failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Collect: floor},
 			func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
@@ -85,28 +82,65 @@ func (s *Service) CollectCompacted(ctx context.Context) {
 	}
 }
 
-// OldestRead returns the least revision that a stream or a watcher of any node still reads. It returns 0 if
-// a node does not answer, since that node may have readers that are behind.
-func (s *Service) OldestRead(ctx context.Context) ids.Revision {
+// KeepFrom returns the revision from which on compacted history has to stay. That is the least one that a stream or a
+// watcher of any node still reads, and a node that does not respond may have readers at any revision. But history below a
+// floor that has expired on some node is given up, whoever needs it.
+func (s *Service) KeepFrom(ctx context.Context) ids.Revision {
 	members, err := s.deps.Cluster.Members(ctx, true) // a node that has just joined may have readers
 	if err != nil || len(members) == 0 {
 		return 0
 	}
-	oldest := int64(math.MaxInt64)
+	oldest, expired := int64(math.MaxInt64), int64(0)
 	failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{OldestRead: true},
 		func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
 			oldest = min(oldest, resp.OldestRead)
+			expired = max(expired, resp.ExpiredFloor)
 			return nil
 		})
 	if len(failed) > 0 {
-		return 0
+		return ids.Revision(expired)
 	}
-	return ids.Revision(oldest)
+	return ids.Revision(max(oldest, expired))
 }
 
-// nodeOldestRead is OldestRead for this node.
-func (s *Service) nodeOldestRead() ids.Revision {
-	return min(s.deps.Client.OldestStream(), s.deps.Watch.Oldest())
+// nodeOldestRead is this node's response to KeepFrom.
+func (s *Service) nodeOldestRead() *pontoonpb.NodeStatusResponse {
+	return &pontoonpb.NodeStatusResponse{
+		Node:         uint64(s.deps.Node),
+		OldestRead:   int64(min(s.deps.Client.OldestStream(), s.deps.Watch.Oldest())),
+		ExpiredFloor: int64(s.deps.Replicas.ExpiredFloor()),
+	}
+}
+
+// Rooms returns the room of each live node that reports it before ctx ends.
+func (s *Service) Rooms(ctx context.Context) map[ids.NodeID]*pontoonpb.NodeRoom {
+	members, err := s.liveMembers(ctx)
+	if err != nil {
+		return nil
+	}
+	// 0.8.0 ignores Room. Without a range in the request, it would describe all its replicas.
+	req := &pontoonpb.NodeStatusRequest{Room: true, Ranges: []uint64{uint64(ids.SystemRange)}}
+	rooms := map[ids.NodeID]*pontoonpb.NodeRoom{}
+	s.askAll(ctx, members, req, func(m *Member, resp *pontoonpb.NodeStatusResponse) error {
+		if resp.Room != nil {
+			rooms[m.ID] = resp.Room
+		}
+		return nil
+	})
+	return rooms
+}
+
+// nodeRoom is this node's response to Rooms.
+func (s *Service) nodeRoom() *pontoonpb.NodeStatusResponse {
+	written, left := s.deps.Replicas.Room()
+	return &pontoonpb.NodeStatusResponse{Node: uint64(s.deps.Node), Room: &pontoonpb.NodeRoom{WrittenBytes: written, LeftBytes: left}}
+}
+
+// liveMembers returns this node, and the members that it has heard from lately.
+func (s *Service) liveMembers(ctx context.Context) ([]Member, error) {
+	members, err := s.deps.Cluster.Members(ctx, false)
+	silent := func(m Member) bool { return m.ID != s.deps.Node && !s.deps.Client.Alive(m.ID) }
+	return slices.DeleteFunc(members, silent), err
 }
 
 // checkHeld returns an error if history below a compaction floor cannot be removed yet.

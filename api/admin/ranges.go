@@ -303,8 +303,9 @@ func (s *Service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 	case req.ProposeSplit:
 		return s.nodeSplitProposal(ctx, req.Ranges)
 	case req.OldestRead:
-		resp.OldestRead = int64(s.nodeOldestRead())
-		return resp
+		return s.nodeOldestRead()
+	case req.Room:
+		return s.nodeRoom()
 	case req.Collect > 0:
 		return s.local.collect(ctx, ids.Revision(req.Collect))
 	case req.Log != nil || req.Debug != nil:

@@ -94,6 +94,8 @@ type Replicas interface {
 	Hash(ctx context.Context, r ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error)
 	Quarantine(r ids.RangeID, replica ids.ReplicaID)
 	CollectNow(ctx context.Context, floor ids.Revision) error
+	ExpiredFloor() ids.Revision
+	Room() (written uint64, left int64)
 }
 
 // Directory lists the ranges of the cluster.

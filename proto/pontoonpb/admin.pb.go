@@ -2043,6 +2043,7 @@ type NodeStatusRequest struct {
 	OldestRead    bool                   `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"`       // then nothing else is asked for
 	Users         *ActivityRequest       `protobuf:"bytes,31,opt,name=users,proto3" json:"users,omitempty"`                                    // then nothing else is asked for
 	ProposeSplit  bool                   `protobuf:"varint,40,opt,name=propose_split,json=proposeSplit,proto3" json:"propose_split,omitempty"` // of the one range in ranges; then nothing else is asked for
+	Room          bool                   `protobuf:"varint,32,opt,name=room,proto3" json:"room,omitempty"`                                     // then nothing else is asked for
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2189,6 +2190,13 @@ func (x *NodeStatusRequest) GetProposeSplit() bool {
 	return false
 }
 
+func (x *NodeStatusRequest) GetRoom() bool {
+	if x != nil {
+		return x.Room
+	}
+	return false
+}
+
 // HashQuery asks for the hash that a replica took at an index, or has the replica serve nothing any more.
 type HashQuery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2267,24 +2275,27 @@ func (x *HashQuery) GetPoll() bool {
 }
 
 type NodeStatusResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	Replicas      []*ReplicaStatus       `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	Hash          *ReplicaHash           `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`
-	HasRoom       bool                   `protobuf:"varint,4,opt,name=has_room,json=hasRoom,proto3" json:"has_room,omitempty"` // the node takes more data; older ones never say so
-	Audit         *AuditResponse         `protobuf:"bytes,5,opt,name=audit,proto3" json:"audit,omitempty"`                     // older nodes never send it
-	Memory        *NodeMemory            `protobuf:"bytes,6,opt,name=memory,proto3" json:"memory,omitempty"`                   // older nodes never send it
-	Heat          *HeatNode              `protobuf:"bytes,7,opt,name=heat,proto3" json:"heat,omitempty"`                       // older nodes never send what follows
-	Slow          *SlowResponse          `protobuf:"bytes,8,opt,name=slow,proto3" json:"slow,omitempty"`
-	Watchers      *WatchersResponse      `protobuf:"bytes,9,opt,name=watchers,proto3" json:"watchers,omitempty"`
-	Transactions  *TransactionsResponse  `protobuf:"bytes,10,opt,name=transactions,proto3" json:"transactions,omitempty"`
-	Sizes         *SpanSizes             `protobuf:"bytes,20,opt,name=sizes,proto3" json:"sizes,omitempty"`
-	Log           *NodeLogResponse       `protobuf:"bytes,11,opt,name=log,proto3" json:"log,omitempty"`
-	Debug         *NodeDebugResponse     `protobuf:"bytes,12,opt,name=debug,proto3" json:"debug,omitempty"`
-	Refused       string                 `protobuf:"bytes,13,opt,name=refused,proto3" json:"refused,omitempty"`                          // why the node does not do what log or debug asks for
-	OldestRead    int64                  `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"` // the least revision that a stream or watcher of the node still reads; 0: unknown
-	Users         *UserUsageResponse     `protobuf:"bytes,31,opt,name=users,proto3" json:"users,omitempty"`
-	Split         *SplitProposal         `protobuf:"bytes,40,opt,name=split,proto3" json:"split,omitempty"` // 0.6.0 never sends it
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Node         uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	Replicas     []*ReplicaStatus       `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	Hash         *ReplicaHash           `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`
+	HasRoom      bool                   `protobuf:"varint,4,opt,name=has_room,json=hasRoom,proto3" json:"has_room,omitempty"` // the node takes more data; older ones never say so
+	Audit        *AuditResponse         `protobuf:"bytes,5,opt,name=audit,proto3" json:"audit,omitempty"`                     // older nodes never send it
+	Memory       *NodeMemory            `protobuf:"bytes,6,opt,name=memory,proto3" json:"memory,omitempty"`                   // older nodes never send it
+	Heat         *HeatNode              `protobuf:"bytes,7,opt,name=heat,proto3" json:"heat,omitempty"`                       // older nodes never send what follows
+	Slow         *SlowResponse          `protobuf:"bytes,8,opt,name=slow,proto3" json:"slow,omitempty"`
+	Watchers     *WatchersResponse      `protobuf:"bytes,9,opt,name=watchers,proto3" json:"watchers,omitempty"`
+	Transactions *TransactionsResponse  `protobuf:"bytes,10,opt,name=transactions,proto3" json:"transactions,omitempty"`
+	Sizes        *SpanSizes             `protobuf:"bytes,20,opt,name=sizes,proto3" json:"sizes,omitempty"`
+	Log          *NodeLogResponse       `protobuf:"bytes,11,opt,name=log,proto3" json:"log,omitempty"`
+	Debug        *NodeDebugResponse     `protobuf:"bytes,12,opt,name=debug,proto3" json:"debug,omitempty"`
+	Refused      string                 `protobuf:"bytes,13,opt,name=refused,proto3" json:"refused,omitempty"`                          // why the node does not do what log or debug asks for
+	OldestRead   int64                  `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"` // the least revision that a stream or watcher of the node still reads; 0: unknown
+	Users        *UserUsageResponse     `protobuf:"bytes,31,opt,name=users,proto3" json:"users,omitempty"`
+	Split        *SplitProposal         `protobuf:"bytes,40,opt,name=split,proto3" json:"split,omitempty"` // 0.6.0 never sends it
+	// With oldest_read: the compaction floor below which the node can no longer keep history for readers. 0.8.0 never sends it.
+	ExpiredFloor  int64     `protobuf:"varint,32,opt,name=expired_floor,json=expiredFloor,proto3" json:"expired_floor,omitempty"`
+	Room          *NodeRoom `protobuf:"bytes,33,opt,name=room,proto3" json:"room,omitempty"` // 0.8.0 never sends it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2438,6 +2449,73 @@ func (x *NodeStatusResponse) GetSplit() *SplitProposal {
 	return nil
 }
 
+func (x *NodeStatusResponse) GetExpiredFloor() int64 {
+	if x != nil {
+		return x.ExpiredFloor
+	}
+	return 0
+}
+
+func (x *NodeStatusResponse) GetRoom() *NodeRoom {
+	if x != nil {
+		return x.Room
+	}
+	return nil
+}
+
+// NodeRoom shows how fast a node uses up its space.
+type NodeRoom struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	WrittenBytes  uint64                 `protobuf:"varint,1,opt,name=written_bytes,json=writtenBytes,proto3" json:"written_bytes,omitempty"` // since its process started
+	LeftBytes     int64                  `protobuf:"varint,2,opt,name=left_bytes,json=leftBytes,proto3" json:"left_bytes,omitempty"`          // until it is full, within both disk and quota
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeRoom) Reset() {
+	*x = NodeRoom{}
+	mi := &file_admin_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeRoom) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeRoom) ProtoMessage() {}
+
+func (x *NodeRoom) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeRoom.ProtoReflect.Descriptor instead.
+func (*NodeRoom) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *NodeRoom) GetWrittenBytes() uint64 {
+	if x != nil {
+		return x.WrittenBytes
+	}
+	return 0
+}
+
+func (x *NodeRoom) GetLeftBytes() int64 {
+	if x != nil {
+		return x.LeftBytes
+	}
+	return 0
+}
+
 // SplitProposal is where one replica would split its range. The keys are addressed.
 type SplitProposal struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2451,7 +2529,7 @@ type SplitProposal struct {
 
 func (x *SplitProposal) Reset() {
 	*x = SplitProposal{}
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2463,7 +2541,7 @@ func (x *SplitProposal) String() string {
 func (*SplitProposal) ProtoMessage() {}
 
 func (x *SplitProposal) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2476,7 +2554,7 @@ func (x *SplitProposal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitProposal.ProtoReflect.Descriptor instead.
 func (*SplitProposal) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{30}
+	return file_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SplitProposal) GetRequests() float64 {
@@ -2519,7 +2597,7 @@ type SpanSizes struct {
 
 func (x *SpanSizes) Reset() {
 	*x = SpanSizes{}
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2531,7 +2609,7 @@ func (x *SpanSizes) String() string {
 func (*SpanSizes) ProtoMessage() {}
 
 func (x *SpanSizes) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2544,7 +2622,7 @@ func (x *SpanSizes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpanSizes.ProtoReflect.Descriptor instead.
 func (*SpanSizes) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{31}
+	return file_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SpanSizes) GetStarts() [][]byte {
@@ -2582,7 +2660,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2672,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2685,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{32}
+	return file_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SnapshotSaveRequest) GetResume() uint64 {
@@ -2667,7 +2745,7 @@ type SnapshotSaveResponse struct {
 
 func (x *SnapshotSaveResponse) Reset() {
 	*x = SnapshotSaveResponse{}
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2679,7 +2757,7 @@ func (x *SnapshotSaveResponse) String() string {
 func (*SnapshotSaveResponse) ProtoMessage() {}
 
 func (x *SnapshotSaveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2692,7 +2770,7 @@ func (x *SnapshotSaveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{33}
+	return file_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SnapshotSaveResponse) GetReadBytes() int64 {
@@ -2749,7 +2827,7 @@ type SnapshotContents struct {
 
 func (x *SnapshotContents) Reset() {
 	*x = SnapshotContents{}
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2839,7 @@ func (x *SnapshotContents) String() string {
 func (*SnapshotContents) ProtoMessage() {}
 
 func (x *SnapshotContents) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2852,7 @@ func (x *SnapshotContents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotContents.ProtoReflect.Descriptor instead.
 func (*SnapshotContents) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{34}
+	return file_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SnapshotContents) GetKeys() int64 {
@@ -2971,7 +3049,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\r \x01(\x04R\tsizeBytes\x12\x12\n" +
 	"\x04keys\x18\x0e \x01(\x03R\x04keys\x12(\n" +
-	"\x04load\x18\x0f \x01(\v2\x14.pontoonpb.RangeLoadR\x04load\"\xad\x05\n" +
+	"\x04load\x18\x0f \x01(\v2\x14.pontoonpb.RangeLoadR\x04load\"\xc1\x05\n" +
 	"\x11NodeStatusRequest\x12\x16\n" +
 	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\x12\x1d\n" +
 	"\n" +
@@ -2991,13 +3069,14 @@ const file_admin_proto_rawDesc = "" +
 	"\voldest_read\x18\x1e \x01(\bR\n" +
 	"oldestRead\x120\n" +
 	"\x05users\x18\x1f \x01(\v2\x1a.pontoonpb.ActivityRequestR\x05users\x12#\n" +
-	"\rpropose_split\x18( \x01(\bR\fproposeSplit\"\x80\x01\n" +
+	"\rpropose_split\x18( \x01(\bR\fproposeSplit\x12\x12\n" +
+	"\x04room\x18  \x01(\bR\x04room\"\x80\x01\n" +
 	"\tHashQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05fence\x18\x04 \x01(\bR\x05fence\x12\x12\n" +
-	"\x04poll\x18\x05 \x01(\bR\x04poll\"\x85\x06\n" +
+	"\x04poll\x18\x05 \x01(\bR\x04poll\"\xd3\x06\n" +
 	"\x12NodeStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x124\n" +
 	"\breplicas\x18\x02 \x03(\v2\x18.pontoonpb.ReplicaStatusR\breplicas\x12*\n" +
@@ -3017,7 +3096,13 @@ const file_admin_proto_rawDesc = "" +
 	"\voldest_read\x18\x1e \x01(\x03R\n" +
 	"oldestRead\x122\n" +
 	"\x05users\x18\x1f \x01(\v2\x1c.pontoonpb.UserUsageResponseR\x05users\x12.\n" +
-	"\x05split\x18( \x01(\v2\x18.pontoonpb.SplitProposalR\x05split\"y\n" +
+	"\x05split\x18( \x01(\v2\x18.pontoonpb.SplitProposalR\x05split\x12#\n" +
+	"\rexpired_floor\x18  \x01(\x03R\fexpiredFloor\x12'\n" +
+	"\x04room\x18! \x01(\v2\x13.pontoonpb.NodeRoomR\x04room\"N\n" +
+	"\bNodeRoom\x12#\n" +
+	"\rwritten_bytes\x18\x01 \x01(\x04R\fwrittenBytes\x12\x1d\n" +
+	"\n" +
+	"left_bytes\x18\x02 \x01(\x03R\tleftBytes\"y\n" +
 	"\rSplitProposal\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x01R\brequests\x12\x17\n" +
 	"\aby_load\x18\x02 \x01(\fR\x06byLoad\x12\x1a\n" +
@@ -3093,7 +3178,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_admin_proto_goTypes = []any{
 	(RangeCheckResponse_Verdict)(0), // 0: pontoonpb.RangeCheckResponse.Verdict
 	(*MemoryRequest)(nil),           // 1: pontoonpb.MemoryRequest
@@ -3126,36 +3211,37 @@ var file_admin_proto_goTypes = []any{
 	(*NodeStatusRequest)(nil),       // 28: pontoonpb.NodeStatusRequest
 	(*HashQuery)(nil),               // 29: pontoonpb.HashQuery
 	(*NodeStatusResponse)(nil),      // 30: pontoonpb.NodeStatusResponse
-	(*SplitProposal)(nil),           // 31: pontoonpb.SplitProposal
-	(*SpanSizes)(nil),               // 32: pontoonpb.SpanSizes
-	(*SnapshotSaveRequest)(nil),     // 33: pontoonpb.SnapshotSaveRequest
-	(*SnapshotSaveResponse)(nil),    // 34: pontoonpb.SnapshotSaveResponse
-	(*SnapshotContents)(nil),        // 35: pontoonpb.SnapshotContents
-	(*Descriptor)(nil),              // 36: pontoonpb.Descriptor
-	(*SettingRecord)(nil),           // 37: pontoonpb.SettingRecord
-	(*HeatRequest)(nil),             // 38: pontoonpb.HeatRequest
-	(*ActivityRequest)(nil),         // 39: pontoonpb.ActivityRequest
-	(*NodeLogRequest)(nil),          // 40: pontoonpb.NodeLogRequest
-	(*NodeDebugRequest)(nil),        // 41: pontoonpb.NodeDebugRequest
-	(*HeatNode)(nil),                // 42: pontoonpb.HeatNode
-	(*SlowResponse)(nil),            // 43: pontoonpb.SlowResponse
-	(*WatchersResponse)(nil),        // 44: pontoonpb.WatchersResponse
-	(*TransactionsResponse)(nil),    // 45: pontoonpb.TransactionsResponse
-	(*NodeLogResponse)(nil),         // 46: pontoonpb.NodeLogResponse
-	(*NodeDebugResponse)(nil),       // 47: pontoonpb.NodeDebugResponse
-	(*UserUsageResponse)(nil),       // 48: pontoonpb.UserUsageResponse
-	(*PlanQuery)(nil),               // 49: pontoonpb.PlanQuery
-	(*SetNodeState)(nil),            // 50: pontoonpb.SetNodeState
-	(*EndJob)(nil),                  // 51: pontoonpb.EndJob
-	(*FinishUpgrade)(nil),           // 52: pontoonpb.FinishUpgrade
-	(*OverviewRequest)(nil),         // 53: pontoonpb.OverviewRequest
-	(*RangesRequest)(nil),           // 54: pontoonpb.RangesRequest
-	(*KeysRequest)(nil),             // 55: pontoonpb.KeysRequest
-	(*PlanReply)(nil),               // 56: pontoonpb.PlanReply
-	(*OverviewResponse)(nil),        // 57: pontoonpb.OverviewResponse
-	(*RangesResponse)(nil),          // 58: pontoonpb.RangesResponse
-	(*KeysResponse)(nil),            // 59: pontoonpb.KeysResponse
-	(*HeatResponse)(nil),            // 60: pontoonpb.HeatResponse
+	(*NodeRoom)(nil),                // 31: pontoonpb.NodeRoom
+	(*SplitProposal)(nil),           // 32: pontoonpb.SplitProposal
+	(*SpanSizes)(nil),               // 33: pontoonpb.SpanSizes
+	(*SnapshotSaveRequest)(nil),     // 34: pontoonpb.SnapshotSaveRequest
+	(*SnapshotSaveResponse)(nil),    // 35: pontoonpb.SnapshotSaveResponse
+	(*SnapshotContents)(nil),        // 36: pontoonpb.SnapshotContents
+	(*Descriptor)(nil),              // 37: pontoonpb.Descriptor
+	(*SettingRecord)(nil),           // 38: pontoonpb.SettingRecord
+	(*HeatRequest)(nil),             // 39: pontoonpb.HeatRequest
+	(*ActivityRequest)(nil),         // 40: pontoonpb.ActivityRequest
+	(*NodeLogRequest)(nil),          // 41: pontoonpb.NodeLogRequest
+	(*NodeDebugRequest)(nil),        // 42: pontoonpb.NodeDebugRequest
+	(*HeatNode)(nil),                // 43: pontoonpb.HeatNode
+	(*SlowResponse)(nil),            // 44: pontoonpb.SlowResponse
+	(*WatchersResponse)(nil),        // 45: pontoonpb.WatchersResponse
+	(*TransactionsResponse)(nil),    // 46: pontoonpb.TransactionsResponse
+	(*NodeLogResponse)(nil),         // 47: pontoonpb.NodeLogResponse
+	(*NodeDebugResponse)(nil),       // 48: pontoonpb.NodeDebugResponse
+	(*UserUsageResponse)(nil),       // 49: pontoonpb.UserUsageResponse
+	(*PlanQuery)(nil),               // 50: pontoonpb.PlanQuery
+	(*SetNodeState)(nil),            // 51: pontoonpb.SetNodeState
+	(*EndJob)(nil),                  // 52: pontoonpb.EndJob
+	(*FinishUpgrade)(nil),           // 53: pontoonpb.FinishUpgrade
+	(*OverviewRequest)(nil),         // 54: pontoonpb.OverviewRequest
+	(*RangesRequest)(nil),           // 55: pontoonpb.RangesRequest
+	(*KeysRequest)(nil),             // 56: pontoonpb.KeysRequest
+	(*PlanReply)(nil),               // 57: pontoonpb.PlanReply
+	(*OverviewResponse)(nil),        // 58: pontoonpb.OverviewResponse
+	(*RangesResponse)(nil),          // 59: pontoonpb.RangesResponse
+	(*KeysResponse)(nil),            // 60: pontoonpb.KeysResponse
+	(*HeatResponse)(nil),            // 61: pontoonpb.HeatResponse
 }
 var file_admin_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.MemoryResponse.nodes:type_name -> pontoonpb.NodeMemory
@@ -3163,98 +3249,99 @@ var file_admin_proto_depIdxs = []int32{
 	6,  // 2: pontoonpb.NodeMemory.lists:type_name -> pontoonpb.MemoryFlow
 	7,  // 3: pontoonpb.NodeMemory.clients:type_name -> pontoonpb.MemoryClient
 	4,  // 4: pontoonpb.NodeMemory.process:type_name -> pontoonpb.ProcessUsage
-	36, // 5: pontoonpb.RangeChangeResponse.before:type_name -> pontoonpb.Descriptor
-	36, // 6: pontoonpb.RangeChangeResponse.after:type_name -> pontoonpb.Descriptor
-	36, // 7: pontoonpb.RangeCheckResponse.range:type_name -> pontoonpb.Descriptor
+	37, // 5: pontoonpb.RangeChangeResponse.before:type_name -> pontoonpb.Descriptor
+	37, // 6: pontoonpb.RangeChangeResponse.after:type_name -> pontoonpb.Descriptor
+	37, // 7: pontoonpb.RangeCheckResponse.range:type_name -> pontoonpb.Descriptor
 	17, // 8: pontoonpb.RangeCheckResponse.replicas:type_name -> pontoonpb.ReplicaHash
 	0,  // 9: pontoonpb.RangeCheckResponse.verdict:type_name -> pontoonpb.RangeCheckResponse.Verdict
-	37, // 10: pontoonpb.SettingsResponse.settings:type_name -> pontoonpb.SettingRecord
+	38, // 10: pontoonpb.SettingsResponse.settings:type_name -> pontoonpb.SettingRecord
 	25, // 11: pontoonpb.RangeListResponse.ranges:type_name -> pontoonpb.RangeInfo
 	25, // 12: pontoonpb.RangeShowResponse.range:type_name -> pontoonpb.RangeInfo
-	36, // 13: pontoonpb.RangeInfo.range:type_name -> pontoonpb.Descriptor
+	37, // 13: pontoonpb.RangeInfo.range:type_name -> pontoonpb.Descriptor
 	26, // 14: pontoonpb.RangeInfo.load:type_name -> pontoonpb.RangeLoad
 	27, // 15: pontoonpb.RangeInfo.replicas:type_name -> pontoonpb.ReplicaStatus
-	36, // 16: pontoonpb.ReplicaStatus.range:type_name -> pontoonpb.Descriptor
+	37, // 16: pontoonpb.ReplicaStatus.range:type_name -> pontoonpb.Descriptor
 	26, // 17: pontoonpb.ReplicaStatus.load:type_name -> pontoonpb.RangeLoad
 	29, // 18: pontoonpb.NodeStatusRequest.hash:type_name -> pontoonpb.HashQuery
 	8,  // 19: pontoonpb.NodeStatusRequest.audit:type_name -> pontoonpb.AuditRequest
-	38, // 20: pontoonpb.NodeStatusRequest.heat:type_name -> pontoonpb.HeatRequest
-	39, // 21: pontoonpb.NodeStatusRequest.slow:type_name -> pontoonpb.ActivityRequest
-	39, // 22: pontoonpb.NodeStatusRequest.watchers:type_name -> pontoonpb.ActivityRequest
-	39, // 23: pontoonpb.NodeStatusRequest.transactions:type_name -> pontoonpb.ActivityRequest
-	32, // 24: pontoonpb.NodeStatusRequest.sizes:type_name -> pontoonpb.SpanSizes
-	40, // 25: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
-	41, // 26: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
-	39, // 27: pontoonpb.NodeStatusRequest.users:type_name -> pontoonpb.ActivityRequest
+	39, // 20: pontoonpb.NodeStatusRequest.heat:type_name -> pontoonpb.HeatRequest
+	40, // 21: pontoonpb.NodeStatusRequest.slow:type_name -> pontoonpb.ActivityRequest
+	40, // 22: pontoonpb.NodeStatusRequest.watchers:type_name -> pontoonpb.ActivityRequest
+	40, // 23: pontoonpb.NodeStatusRequest.transactions:type_name -> pontoonpb.ActivityRequest
+	33, // 24: pontoonpb.NodeStatusRequest.sizes:type_name -> pontoonpb.SpanSizes
+	41, // 25: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
+	42, // 26: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
+	40, // 27: pontoonpb.NodeStatusRequest.users:type_name -> pontoonpb.ActivityRequest
 	27, // 28: pontoonpb.NodeStatusResponse.replicas:type_name -> pontoonpb.ReplicaStatus
 	17, // 29: pontoonpb.NodeStatusResponse.hash:type_name -> pontoonpb.ReplicaHash
 	9,  // 30: pontoonpb.NodeStatusResponse.audit:type_name -> pontoonpb.AuditResponse
 	3,  // 31: pontoonpb.NodeStatusResponse.memory:type_name -> pontoonpb.NodeMemory
-	42, // 32: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
-	43, // 33: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
-	44, // 34: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
-	45, // 35: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
-	32, // 36: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
-	46, // 37: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
-	47, // 38: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
-	48, // 39: pontoonpb.NodeStatusResponse.users:type_name -> pontoonpb.UserUsageResponse
-	31, // 40: pontoonpb.NodeStatusResponse.split:type_name -> pontoonpb.SplitProposal
-	35, // 41: pontoonpb.SnapshotSaveResponse.contents:type_name -> pontoonpb.SnapshotContents
-	21, // 42: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
-	23, // 43: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
-	10, // 44: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
-	11, // 45: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
-	12, // 46: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
-	13, // 47: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
-	15, // 48: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
-	33, // 49: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
-	49, // 50: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
-	50, // 51: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
-	51, // 52: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
-	19, // 53: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
-	37, // 54: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
-	52, // 55: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
-	8,  // 56: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
-	1,  // 57: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
-	53, // 58: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
-	54, // 59: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
-	55, // 60: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
-	38, // 61: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
-	39, // 62: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
-	39, // 63: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
-	39, // 64: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
-	40, // 65: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
-	41, // 66: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
-	22, // 67: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
-	24, // 68: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
-	14, // 69: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
-	14, // 70: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
-	14, // 71: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
-	14, // 72: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
-	16, // 73: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
-	34, // 74: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
-	56, // 75: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
-	18, // 76: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
-	18, // 77: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
-	20, // 78: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
-	18, // 79: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
-	18, // 80: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
-	9,  // 81: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
-	2,  // 82: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
-	57, // 83: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
-	58, // 84: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
-	59, // 85: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
-	60, // 86: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
-	43, // 87: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
-	44, // 88: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
-	45, // 89: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
-	46, // 90: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
-	47, // 91: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
-	67, // [67:92] is the sub-list for method output_type
-	42, // [42:67] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	43, // 32: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
+	44, // 33: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
+	45, // 34: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
+	46, // 35: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
+	33, // 36: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
+	47, // 37: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
+	48, // 38: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
+	49, // 39: pontoonpb.NodeStatusResponse.users:type_name -> pontoonpb.UserUsageResponse
+	32, // 40: pontoonpb.NodeStatusResponse.split:type_name -> pontoonpb.SplitProposal
+	31, // 41: pontoonpb.NodeStatusResponse.room:type_name -> pontoonpb.NodeRoom
+	36, // 42: pontoonpb.SnapshotSaveResponse.contents:type_name -> pontoonpb.SnapshotContents
+	21, // 43: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
+	23, // 44: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
+	10, // 45: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
+	11, // 46: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
+	12, // 47: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
+	13, // 48: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
+	15, // 49: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
+	34, // 50: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
+	50, // 51: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
+	51, // 52: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
+	52, // 53: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
+	19, // 54: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
+	38, // 55: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
+	53, // 56: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
+	8,  // 57: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
+	1,  // 58: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
+	54, // 59: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
+	55, // 60: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
+	56, // 61: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
+	39, // 62: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
+	40, // 63: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
+	40, // 64: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
+	40, // 65: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
+	41, // 66: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
+	42, // 67: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
+	22, // 68: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
+	24, // 69: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
+	14, // 70: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
+	14, // 71: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
+	14, // 72: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
+	14, // 73: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
+	16, // 74: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
+	35, // 75: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
+	57, // 76: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
+	18, // 77: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
+	18, // 78: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
+	20, // 79: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
+	18, // 80: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
+	18, // 81: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
+	9,  // 82: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
+	2,  // 83: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
+	58, // 84: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
+	59, // 85: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
+	60, // 86: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
+	61, // 87: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
+	44, // 88: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
+	45, // 89: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
+	46, // 90: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
+	47, // 91: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
+	48, // 92: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
+	68, // [68:93] is the sub-list for method output_type
+	43, // [43:68] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -3273,7 +3360,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   35,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -36,6 +36,8 @@ type Cluster struct {
 	Lag   time.Duration // until followers apply
 	// NoDirectory makes look-ups of ranges wait until their context ends.
 	NoDirectory atomic.Bool
+	// BeforeRead, if set, is called before each read of a replica. Its error fails the read.
+	BeforeRead atomic.Pointer[func(at ids.Revision) error]
 	// KeysRead counts the keys that nodes have read from their replicas.
 	KeysRead atomic.Int64
 	// ValueBytesRead is the size of their values.

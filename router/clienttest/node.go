@@ -349,6 +349,11 @@ func (n *Node) Read(
 	if _, here := d.On(n.ID); !here {
 		n.c.t.Errorf("node %v reads range %d, of which it has no replica", n.ID, id)
 	}
+	if before := n.c.BeforeRead.Load(); before != nil {
+		if err := (*before)(at); err != nil {
+			return eval.Part{}, err
+		}
+	}
 	applied := n.Applied()
 	if at > applied {
 		n.c.t.Errorf("node %v reads range %d at %d and has applied %d only", n.ID, id, at, applied)

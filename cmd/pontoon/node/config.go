@@ -251,7 +251,10 @@ type Injected struct {
 	// DiskFree returns the free space and the size of the data directory's disk. If it is nil, the file
 	// system is asked.
 	DiskFree func() (free, total uint64, err error)
-	Clock    clock.Clock // nil: the machine's clock
+	// Room returns the space that limits how long compacted history is held. If it is nil, that is what the disk and the
+	// quota leave.
+	Room  func() int64
+	Clock clock.Clock // nil: the machine's clock
 	// WallClock returns the time of day, for backups, pins, events, heat and simple tokens. nil: time.Now.
 	WallClock func() time.Time
 	// CPUs returns how many CPUs the node has used since the last call, and how many it may use; 0: unknown.

@@ -352,6 +352,10 @@ func (n *Node) openRanges() (err error) {
 	if err != nil {
 		return err
 	}
+	room := c.Room
+	if room == nil {
+		room = func() int64 { return n.agent.Room() }
+	}
 	cfg := rangegroup.Config{Node: n.id.Node, Retention: c.Retention, Logger: n.log}
 	n.ranges, err = rangegroup.New(cfg, rangegroup.Deps{
 		Engine: n.data, Groups: n.groups, Sequencer: n.client, Clock: c.Clock,
@@ -369,7 +373,8 @@ func (n *Node) openRanges() (err error) {
 		Doomed:   func(d *ids.Descriptor) bool { return n.frontend.recovery.Doomed(d) },
 		Full:     func() bool { return n.agent.AnyFull() },
 
-		OldestRead: func(ctx context.Context) ids.Revision { return n.frontend.services.OldestRead(ctx) },
+		Room:     room,
+		KeepFrom: func(ctx context.Context) ids.Revision { return n.frontend.services.KeepFrom(ctx) },
 	})
 	return err
 }
