@@ -41,8 +41,11 @@ type attempt struct {
 	request *Request // nil: the backup is scheduled
 	cancel  context.CancelCauseFunc
 
+	beganFull bool // a node was full when the attempt began
+
 	progress atomic.Pointer[archive.Progress] // nil: none was reported
 	lost     atomic.Pointer[Loss]             // nil: Status.Lost stays as it is
+	holds    holdSet                          // those that the backup has put
 	failed   bool                             // valid once done is set
 	done     atomic.Bool
 }
@@ -92,6 +95,7 @@ func (a *attempt) run(ctx context.Context) {
 func (a *attempt) options(now time.Time) archive.Options {
 	k, t := a.k, a.primary
 	o := k.cfg.Backup
+	o.Cluster = holdRecorder{Cluster: o.Cluster, holds: &a.holds}
 	o.Location, o.Logger, o.Scheduled = a.target.Location, k.cfg.Logger, a.request == nil
 	o.Hold, o.HoldFor, o.Moments = holdID(t.Location), k.holdFor(t), k.moments.after
 	o.Progress = func(p archive.Progress) { a.progress.Store(&p) }

@@ -31,6 +31,8 @@ type Config struct {
 	Current func() ids.Revision
 	// NoSpace reports whether a disk of the cluster is full. Then no history is held.
 	NoSpace func() bool
+	// Rooms asks the live nodes for their room, and returns what it has when ctx ends.
+	Rooms   func(ctx context.Context) Rooms
 	Open    func(location string) (*archive.Archive, error)
 	Backup  archive.Options // the options that are the same for all locations; its Wall also times the schedules
 	Metrics *Metrics
@@ -79,6 +81,8 @@ type location struct {
 	since    time.Time // Schedule.Since of the schedule that the failures were counted for
 	renewed  time.Time // when the hold was last renewed
 	holding  string    // the location, as spelled in its schedule, whose hold is renewed; empty: none
+	backlog  backlog
+	leftover []uint64 // the latest holds that failed attempts have left for their successors
 }
 
 // New makes a keeper.
@@ -125,6 +129,7 @@ func (k *Keeper) tick(ctx context.Context) {
 			k.locations[id] = &location{}
 		}
 	}
+	k.measure(ctx, all)
 	// At the limit, the location that has waited longest goes first.
 	for _, id := range slices.SortedFunc(maps.Keys(all), func(a, b string) int {
 		return k.locations[a].began.Compare(k.locations[b].began)
@@ -149,6 +154,7 @@ func (l *location) reap() {
 	if l.running.failed {
 		l.retry = time.Now().Add(retry.Backoff{Min: retryFirst, Max: retryMax}.Delay(l.failures))
 		l.failures++
+		l.noteLeftover(l.running.holds.take())
 	} else {
 		l.failures, l.retry = 0, time.Time{}
 	}
@@ -172,6 +178,7 @@ func (k *Keeper) look(ctx context.Context, l *location, aliases []*Target) {
 	t, now := aliases[0], k.now()
 	k.cfg.Metrics.look(now, t)
 	k.hold(ctx, l, t, time.Now())
+	k.endAttemptHolds(ctx, l)
 	if s := t.Schedule; s != nil && !l.since.Equal(s.Since) { // an edited schedule may have fixed the cause of the failures
 		l.since, l.failures, l.retry = s.Since, 0, time.Time{}
 	}
@@ -191,7 +198,8 @@ func (k *Keeper) look(ctx context.Context, l *location, aliases []*Target) {
 		return
 	}
 	due := t.Status.Error != "" || walltime.Elapsed(t.Status.Last.Time, now, t.Schedule.Every)
-	if due && !time.Now().Before(l.retry) {
+	early := l.backlog.pressing && !k.cfg.NoSpace() // while a node is full, there is no hold to save
+	if (due || early) && !time.Now().Before(l.retry) {
 		k.start(ctx, l, &attempt{primary: t, target: *t})
 	}
 }
@@ -213,6 +221,8 @@ func (k *Keeper) start(ctx context.Context, l *location, a *attempt) {
 	a.k, a.log = k, k.cfg.Logger.With(zap.String("archive", a.target.Location))
 	ctx, a.cancel = context.WithCancelCause(ctx)
 	l.running, l.began = a, time.Now()
+	l.backlog.begin()
+	a.beganFull = k.cfg.NoSpace()
 	k.wg.Go(func() {
 		defer a.done.Store(true)
 		defer a.cancel(nil)
@@ -245,13 +255,21 @@ func (k *Keeper) hold(ctx context.Context, l *location, t *Target, now time.Time
 	defer cancel()
 	cluster := k.cfg.Backup.Cluster
 	var err error
-	switch d := k.holdFor(t); {
+	d := k.holdFor(t)
+	if l.backlog.overdrawn {
+		d = 0
+	}
+	switch {
 	case l.holding != "" && (d == 0 || l.holding != t.Location):
 		if l.running != nil && t.Schedule == nil {
 			return // the running backup may still move the hold
 		}
 		if err = cluster.EndHold(ctx, holdID(l.holding)); err == nil {
 			l.holding, l.renewed = "", time.Time{}
+			if d == 0 && t.Schedule != nil {
+				k.cfg.Logger.Warn("a node is running out of space, so history is no longer held for the next backup; "+
+					"points in time since the last one may be lost", zap.String("archive", t.Location))
+			}
 		}
 	case t.Schedule == nil, now.Sub(l.renewed) < holdMin/4 && (d == 0 || l.holding != ""):
 	case d == 0: // an earlier leader may have left a hold

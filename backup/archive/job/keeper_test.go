@@ -33,6 +33,7 @@ type cluster struct {
 	leader   int                     // guarded by mu
 	down     bool                    // guarded by mu: the store
 	full     bool                    // guarded by mu: a disk
+	rooms    Rooms                   // guarded by mu; replaced, never changed
 }
 
 func (c *cluster) current() ids.Revision { return 2 + ids.Revision(time.Since(c.began)/time.Second) }
@@ -156,6 +157,10 @@ func (c *cluster) keeper(node int) *Keeper {
 	return New(Config{
 		Settings: c.get, StaleSettings: c.get, PutSetting: c.put, Current: c.current, Logger: zap.NewNop(),
 		Leads: is(func() bool { return c.leader == node }), NoSpace: is(func() bool { return c.full }),
+		Rooms: func(context.Context) (rooms Rooms) {
+			c.change(func() { rooms = c.rooms })
+			return rooms
+		},
 		Open: c.open, Metrics: cmp.Or(c.metrics, NewMetrics(prometheus.NewRegistry())),
 		Backup: archive.Options{
 			Cluster: c, Nodes: c, ClusterID: 1, Witness: witness{c},

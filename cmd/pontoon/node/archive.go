@@ -111,6 +111,7 @@ func (f *frontend) openArchiver() *archiver {
 		Settings: n.client.SettingsUnder(backupSettings), StaleSettings: n.client.FollowSettings(backupSettings),
 		Leads:   func() bool { return n.Sequencer() == n.id.Node },
 		Current: n.client.Current, NoSpace: func() bool { return n.agent.AnyFull() }, Open: a.archive,
+		Rooms: func(ctx context.Context) job.Rooms { return f.services.Rooms(ctx) },
 		Backup: archive.Options{
 			Auth: n.users.Save, Settings: a.operatorSettings, Witness: backupWitness{n.client},
 			Cluster: a.cluster, Nodes: a, ClusterID: n.id.ClusterID, Wall: n.wall,
