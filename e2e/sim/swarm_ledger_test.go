@@ -48,6 +48,7 @@ type ledgerEntry struct {
 	node     int
 	restarts int64 // of the node, before the request
 	req      *pb.TxnRequest
+	streamed bool // it is a RangeStream
 	// compacted is the highest compaction that was acknowledged before the request, and compacting the highest that
 	// was requested before its response.
 	compacted, compacting int64
@@ -228,8 +229,11 @@ func (c *ledgerCheck) justified(e *ledgerEntry) bool {
 	return slices.ContainsFunc(leafOps(e.req), func(op *pb.RequestOp) bool {
 		at, put := op.GetRequestRange().GetRevision(), op.GetRequestPut()
 		switch {
+		case same(e.err, rpctypes.ErrGRPCCompacted) && at <= 0:
+			// Only a stream cannot start over. A serializable one may have begun before what other clients had seen.
+			return e.streamed && (e.compacting > e.seen || e.serializable() && e.compacting > 0)
 		case same(e.err, rpctypes.ErrGRPCCompacted):
-			return at > 0 && at < e.compacting
+			return at < e.compacting
 		case same(e.err, rpctypes.ErrGRPCFutureRev):
 			return at > e.seen || at > 0 && e.serializable() // a stale snapshot may precede a revision from another node
 		case same(e.err, rpctypes.ErrGRPCLeaseNotFound):

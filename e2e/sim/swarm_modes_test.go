@@ -10,7 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 )
 
-const modeNames = "crashes, transactions, lost-anchor, recoveries, mishaps, tiny-budgets, or a name in soloEpisodes or swarmMishaps"
+const modeNames = "crashes, transactions, lost-anchor, recoveries, mishaps, tiny-budgets, head-compaction, or a name in soloEpisodes or swarmMishaps"
 
 var modeFlag = flag.String("sim.mode", "", "run short seeds of TestSwarm in this `mode`: "+modeNames)
 
@@ -70,6 +70,9 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		if s.toleratesMishaps() && seed%3 != 0 && !s.on["small-ranges"] {
 			s.episodes = append(s.episodes, "latent-corruption")
 		}
+		if seed%3 == 2 && s.on["compaction"] {
+			s.use("scarce-room")
+		}
 		if seed%4 == 1 && s.allows("applications") { // the keys must not get a range each
 			s.useRecoveries()
 		}
@@ -85,6 +88,13 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 	case "tiny-budgets":
 		s, err := drawInMode(seed, "")
 		s.use("watchers", "small-buffers", "memory-limit", mode)
+		return s, err
+	case "head-compaction":
+		s, err := drawInMode(seed, "")
+		s.use("watchers", "compaction", mode)
+		if seed%2 == 1 {
+			s.use("scarce-room")
+		}
 		return s, err
 	case "transactions":
 		s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)

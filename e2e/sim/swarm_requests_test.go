@@ -26,6 +26,7 @@ func (r *swarmRun) send(ctx context.Context, n *Node, request any) *ledgerEntry 
 		request = stream.RangeRequest
 	}
 	e := r.beginRequest(n, request)
+	e.streamed = streamed
 	var resp interface{ GetHeader() *pb.ResponseHeader }
 	kv := r.at(n).kv()
 	switch req := request.(type) {
@@ -175,7 +176,10 @@ func (r *swarmRun) paginate(ctx context.Context, n *Node, rng *rand.Rand) {
 // reaches the archive first.
 func (r *swarmRun) compact(ctx context.Context, n *Node, rng *rand.Rand) {
 	resp, err := r.at(n).kv().Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true})
-	at := resp.GetHeader().GetRevision() - oneOf[int64](rng, 0, 5, 40)
+	at := resp.GetHeader().GetRevision()
+	if !r.on["head-compaction"] {
+		at -= oneOf[int64](rng, 0, 5, 40)
+	}
 	if asked := r.w.compactAsked.Load(); err != nil || at <= asked || !r.w.compactAsked.CompareAndSwap(asked, at) {
 		return
 	}

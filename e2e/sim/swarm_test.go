@@ -37,6 +37,7 @@ var forFlag = flag.Duration("sim.for", 0, "run fresh seeds of TestSwarm for this
 //longtest:search -sim.seeds=4 -sim.mode=small-node
 //longtest:search -sim.seeds=4 -sim.mode=tight-ranges
 //longtest:search -sim.seeds=4 -sim.mode=tiny-budgets
+//longtest:search -sim.seeds=4 -sim.mode=head-compaction
 func TestSwarm(t *testing.T) {
 	for end := time.Now().Add(*forFlag); ; {
 		seeds(t, func(t *testing.T, seed uint64) {
@@ -215,6 +216,9 @@ func (s *swarm) configure(i int, cfg *node.Config) {
 	cfg.Labels = map[string]string{"node": fmt.Sprint(i)} // for placement rules
 	if s.memTable > 0 {
 		cfg.MemTableBytes, cfg.CacheBytes = uint64(s.memTable), s.cache
+	}
+	if s.on["scarce-room"] && i%2 == 1 { // floors expire within seconds, also for leaders that have room
+		cfg.Room = func() int64 { return 32 << 10 }
 	}
 	if s.on["checkpoints"] {
 		cfg.LeaseCheckpointInterval = time.Second
