@@ -57,11 +57,11 @@ type NewerError struct{ Revision ids.Revision }
 func (e *NewerError) Error() string {
 	return fmt.Sprintf("the backup of revision %d is newer than the data from which this cluster was forced. If the original "+
 		"cluster is still running, remove the schedule here with pontoon backup schedule --off. Otherwise restore that backup, "+
-		"or supersede it: run pontoon backup schedule for this location again (without --name), or pontoon backup create --full", e.Revision)
+		"or supersede it with pontoon backup create --accept-loss", e.Revision)
 }
 
 var errYielding = errors.New("this cluster was forced from one that may still be running, and a backup would lock that one " +
-	"out of the location. In a drill, use another location. If the original cluster is gone, run pontoon backup create --full, " +
+	"out of the location. In a drill, use another location. If the original cluster is gone, run pontoon backup create --accept-loss, " +
 	"or wait until its next scheduled backup is overdue")
 
 // wrote reports whether a manifest is the predecessor's.

@@ -20,18 +20,11 @@ func (r *backupRun) vanishedLocation(place string) {
 		r.t.Fatal(err)
 	}
 	r.says(`check that it is mounted; to accept the loss`, 1, "backup", "create", place, "--yes")
-	for _, every := range []string{"--every=1h", "--every=2h"} { // as in an upgrade of the Helm release
-		r.does(0, "backup", "schedule", place, every, "--name=vanished")
-		r.says(`check that it is mounted`, 1, "backup", "create", place, "--yes")
-	}
+	r.does(0, "backup", "schedule", place, "--every=2h")
+	r.says(`check that it is mounted.*--accept-loss`, 1, "backup", "create", place, "--full", "--yes")
 	r.says(`warning: .*vanished: earlier backups are missing`, 0, "backup", "schedule")
 	r.says(`does not exist`, 1, "backup", "list", place)
-	r.says(`(?s)full backup.*warning: .*earlier backups are missing`, 0, "backup", "create", place, "--full")
-	if err := os.RemoveAll(place); err != nil {
-		r.t.Fatal(err)
-	}
-	r.says(`check that it is mounted`, 1, "backup", "create", place, "--yes")
-	r.does(0, "backup", "schedule", place) // by hand, although the schedule keeps its name
+	r.says(`(?s)full backup.*warning: .*earlier backups are missing`, 0, "backup", "create", place, "--accept-loss")
 	r.does(0, "backup", "create", place, "--yes")
 	r.says(`warning: --off ignores --every, --keep`, 0, "backup", "schedule", place, "--off", "--every=1h", "--keep=1d")
 }

@@ -99,7 +99,7 @@ func (a *attempt) options(now time.Time) archive.Options {
 	o.Location, o.Logger, o.Scheduled = a.target.Location, k.cfg.Logger, a.request == nil
 	o.Hold, o.HoldFor, o.Moments = holdID(t.Location), k.holdFor(t), k.moments.after
 	o.Progress = func(p archive.Progress) { a.progress.Store(&p) }
-	o.Supersede = a.wantsFull() || t.Schedule.byOperator()
+	o.Supersede = a.acceptsLoss()
 	o.Yield = t.yields(now)
 	if s := t.Schedule; s != nil {
 		o.Recipients, o.Full = s.Recipients, walltime.Elapsed(t.Status.LastFull, now, s.Full)
@@ -172,8 +172,8 @@ func (a *attempt) write(ctx context.Context, o archive.Options) (*archive.Manife
 	return m, a.checkStillThere(ctx, to, before)
 }
 
-// wantsFull reports whether an operator has asked for a full backup.
-func (a *attempt) wantsFull() bool { return a.request != nil && a.request.wantsFull(&a.target.Status) }
+// acceptsLoss reports whether an operator has requested this backup with Request.AcceptLoss.
+func (a *attempt) acceptsLoss() bool { return a.request != nil && a.request.AcceptLoss }
 
 // follow publishes the progress of the backup until ctx ends. It returns an error if there is none.
 func (a *attempt) follow(ctx context.Context) error {

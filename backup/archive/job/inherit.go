@@ -8,16 +8,14 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Inherit turns the settings of a cluster into those of one that is forced from it. The schedules stay, but neither they
-// nor an earlier request may supersede a backup that is newer than the data. The other arguments are for archive.Inherit.
+// Inherit turns the settings of a cluster into those of one that is forced from it. The schedules stay. Requests do not,
+// because one might supersede a backup that is newer than the data. The other arguments are for archive.Inherit.
 func Inherit(settings map[string][]byte, disks []uint64, lastWrite ids.Revision) {
 	for _, t := range Targets(settings) {
 		delete(settings, requestPrefix+t.Location)
 		st := Status{Last: t.Status.Last, Lost: t.Status.Lost, Yield: t.Status.Yield}
 		if s := t.Schedule; s != nil {
 			st.Yield = s.Every + st.Last.Took + min(s.Every, yieldMax)
-			s.Unattended = true
-			settings[schedulePrefix+t.Location] = encode(s)
 		}
 		settings[statusPrefix+t.Location] = encode(st)
 	}
@@ -30,7 +28,7 @@ const yieldMax = 5 * time.Minute
 // yields reports whether a forced cluster still waits with its first backup. If the original cluster is running,
 // as in a drill, its backup is due at the same moment, and has to come first in order to be noticed.
 func (t *Target) yields(now time.Time) bool {
-	if t.Status.Yield == 0 || t.Schedule.byOperator() {
+	if t.Status.Yield == 0 {
 		return false
 	}
 	return !walltime.Elapsed(t.Status.Last.Time, now, t.Status.Yield)

@@ -44,10 +44,9 @@ func TestForcedClusterSparesNewerBackup(t *testing.T) {
 	for name, tc := range map[string]struct {
 		staleSettings bool
 		lostWrites    ids.Revision
-		accept        func(c *cluster)
 	}{
-		"the original has gone on": {staleSettings: true, accept: func(c *cluster) { c.schedule(place) }},
-		"a range lags":             {lostWrites: 1, accept: func(c *cluster) { c.set(RequestSetting(place, &Request{ID: 3, Full: true})) }},
+		"the original has gone on": {staleSettings: true},
+		"a range lags":             {lostWrites: 1},
 	} {
 		withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
 			c.mount(place)
@@ -58,25 +57,21 @@ func TestForcedClusterSparesNewerBackup(t *testing.T) {
 			if !tc.staleSettings {
 				settings, _ = c.get(t.Context())
 			}
-			queued := RequestSetting(place, &Request{ID: 1, Full: true})
+			queued := RequestSetting(place, &Request{ID: 1, AcceptLoss: true})
 			settings[queued.Name] = queued.Value
 			c.force(settings, last.Revision-tc.lostWrites)
 			c.expect(t, place, name, 3*time.Minute, true, false)
-			c.set(RequestSetting(place, &Request{ID: 2}))
+			c.schedule(place)
+			c.set(RequestSetting(place, &Request{ID: 2, Full: true}))
 			got := c.expect(t, place, name, 5*time.Second, true, false)
 			refs, err := c.at[place].Backups(t.Context())
 			if err != nil || refs[len(refs)-1].Revision != last.Revision || !strings.Contains(got.Status.Error, "newer than the data") {
 				t.Errorf("%s: the backups are %+v, and the error is %q: %v", name, refs, got.Status.Error, err)
 			}
-			tc.accept(c)
+			c.set(RequestSetting(place, &Request{ID: 3, AcceptLoss: true}))
 			c.expect(t, place, name+", accepted", 3*time.Minute, false, false)
 		})
 	}
-}
-
-// deploy sets a schedule as a deployment tool does on each upgrade.
-func (c *cluster) deploy(place string) {
-	c.set(ScheduleSetting(place, &Schedule{Since: time.Now(), Every: time.Minute, Full: time.Hour, HoldMax: time.Hour, Unattended: true}))
 }
 
 // TestDrillLeavesLocationToOriginal requests backups before the original's next one is overdue.
@@ -92,7 +87,7 @@ func TestDrillLeavesLocationToOriginal(t *testing.T) {
 		refused := func(what string) {
 			t.Helper()
 			id++
-			c.set(RequestSetting(place, &Request{ID: id}))
+			c.set(RequestSetting(place, &Request{ID: id, Full: true}))
 			st := c.expect(t, place, what, 5*time.Second, true, false).Status
 			if st.Request != id || !strings.Contains(st.RequestError, "may still be running") {
 				t.Errorf("%s: got %+v", what, st)
@@ -101,37 +96,12 @@ func TestDrillLeavesLocationToOriginal(t *testing.T) {
 		refused("with the original's schedule")
 		c.set(ScheduleSetting(place, nil))
 		refused("without a schedule")
-		c.deploy(place)
-		refused("after an upgrade")
-		c.set(RequestSetting(place, &Request{ID: id + 1, Full: true}))
-		first := c.expect(t, place, "a full backup", 5*time.Second, false, false).Status.Last
+		c.schedule(place)
+		refused("with a new schedule")
+		c.set(RequestSetting(place, &Request{ID: id + 1, AcceptLoss: true}))
+		first := c.expect(t, place, "accepted", 5*time.Second, false, false).Status.Last
 		if next := c.expect(t, place, "the next backup", 70*time.Second, false, false).Status.Last; next.Base != first.Revision {
 			t.Errorf("after %+v, the last backup is %+v", first, next)
-		}
-	})
-}
-
-func TestDeploymentAcceptsNoLoss(t *testing.T) {
-	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
-		const place = "/mnt"
-		c.mount(place)
-		c.deploy(place)
-		c.expect(t, place, "a new location", 150*time.Second, false, false)
-		c.mount(place)
-		c.expect(t, place, "a lost mount", time.Minute, true, true)
-		c.deploy(place)
-		c.expect(t, place, "an upgrade", time.Minute, true, true)
-		c.schedule(place)
-		c.expect(t, place, "accepted", 5*time.Second, false, false)
-		c.deploy(place)
-		last := c.expect(t, place, "an upgrade after that", 90*time.Second, false, false).Status.Last
-
-		settings, _ := c.get(t.Context())
-		c.force(settings, last.Revision-1)
-		c.deploy(place)
-		st := c.expect(t, place, "an upgrade of a forced cluster", 3*time.Minute, true, false).Status
-		if !strings.Contains(st.Error, "newer than the data") {
-			t.Errorf("got %+v", st)
 		}
 	})
 }

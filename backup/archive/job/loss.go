@@ -20,28 +20,12 @@ type Loss struct {
 	Revision ids.Revision `json:"revision"` // of that backup
 	Time     time.Time    `json:"time"`     // of that backup
 	Noticed  time.Time    `json:"noticed"`
-	// Schedule is the Since of the schedule when the loss was noticed; zero if there was none.
-	Schedule time.Time `json:"schedule,omitzero"`
-	// Accepted says that an operator has asked for a full backup, or set the schedule, in spite of it.
+	// Accepted says that an operator has requested a backup with Request.AcceptLoss.
 	Accepted bool `json:"accepted,omitempty"`
 }
 
 // LossRemedy says how to accept a loss.
-const LossRemedy = "to accept the loss, run pontoon backup schedule for this location again (without --name), or pontoon backup create --full"
-
-// byOperator reports whether an operator has set a schedule, which may be nil.
-func (s *Schedule) byOperator() bool { return s != nil && !s.Unattended }
-
-// rescheduled reports whether an operator has set a schedule, which may be nil, after the loss was noticed.
-func (l *Loss) rescheduled(s *Schedule) bool {
-	switch {
-	case !s.byOperator():
-		return false
-	case l.Schedule.IsZero():
-		return s.Since.After(l.Noticed)
-	}
-	return !s.Since.Equal(l.Schedule) // Since is by the operator's clock
-}
+const LossRemedy = "to accept the loss, run pontoon backup create --accept-loss for this location"
 
 // lastBackup returns the last success of the attempt's location, under either of its spellings.
 func (a *attempt) lastBackup() Result {
@@ -53,14 +37,16 @@ func (a *attempt) lastBackup() Result {
 
 // checkLoss compares the backups of a location with the status. Pruning never removes the newest backup.
 func (a *attempt) checkLoss(refs []archive.Ref) error {
-	last, loss := a.lastBackup(), a.target.Status.Lost
+	last := a.lastBackup()
 	if last.Time.IsZero() {
 		return nil
 	}
+	loss := a.target.Status.Lost
 	known := loss.Time.Equal(last.Time)
 	intact := slices.ContainsFunc(refs, func(r archive.Ref) bool {
 		// A later backup is one whose success was not recorded. After a loss, it may have been written in the wrong place.
-		return r.Revision == last.Revision || r.Revision > last.Revision && !known
+		continuesLast := r.Revision > last.Revision && !known
+		return r.Revision == last.Revision || continuesLast
 	})
 	switch {
 	case intact && known:
@@ -69,13 +55,13 @@ func (a *attempt) checkLoss(refs []archive.Ref) error {
 	case intact && loss.Noticed.IsZero():
 		return nil
 	case intact: // a bucket has continued after a loss
-		loss.Accepted = loss.Accepted || a.wantsFull() || loss.rescheduled(a.primary.Schedule)
+		loss.Accepted = loss.Accepted || a.acceptsLoss()
 		a.lost.Store(&loss)
 		return nil
 	case !known:
 		loss = a.newLoss(last)
 	}
-	loss.Accepted = a.wantsFull()
+	loss.Accepted = a.acceptsLoss()
 	if loss.Accepted {
 		loss.Noticed = a.k.now().UTC() // so that RecentLoss reports it to whoever has asked
 	}
@@ -85,29 +71,28 @@ func (a *attempt) checkLoss(refs []archive.Ref) error {
 // checkStillThere fails if a directory has vanished during a backup. before are the backups that it had at the start.
 func (a *attempt) checkStillThere(ctx context.Context, to *archive.Archive, before []archive.Ref) error {
 	last := a.lastBackup()
-	if len(before) == 0 || last.Time.IsZero() || store.IsBucket(a.target.Location) {
+	hadBackups := len(before) > 0 && !last.Time.IsZero()
+	if !hadBackups || store.IsBucket(a.target.Location) {
 		return nil
 	}
 	refs, err := to.Backups(ctx)
+	if err != nil {
+		return err
+	}
 	newest := before[len(before)-1]
 	isNewest := func(r archive.Ref) bool { return r.Revision == newest.Revision && r.Base == newest.Base }
-	if err != nil || slices.ContainsFunc(refs, isNewest) {
-		return err
+	if slices.ContainsFunc(refs, isNewest) {
+		return nil
 	}
 	return a.reportLoss(a.newLoss(last))
 }
 
 func (a *attempt) newLoss(last Result) Loss {
-	loss := Loss{Revision: last.Revision, Time: last.Time, Noticed: a.k.now().UTC()}
-	if s := a.primary.Schedule; s != nil {
-		loss.Schedule = s.Since
-	}
-	return loss
+	return Loss{Revision: last.Revision, Time: last.Time, Noticed: a.k.now().UTC()}
 }
 
 // reportLoss notes a loss for the status, and returns an error unless the backup may continue.
 func (a *attempt) reportLoss(loss Loss) error {
-	loss.Accepted = loss.Accepted || loss.rescheduled(a.primary.Schedule) // a deployment tool may replace the schedule
 	a.lost.Store(&loss)
 	if loss.Accepted || store.IsBucket(a.target.Location) {
 		a.log.Warn("earlier backups are gone from the location, so the next backup cannot build on them",
@@ -128,7 +113,9 @@ func (a *attempt) noteLoss(st *Status) {
 // RecentLoss returns the loss that operators should be told of, or nil. That lasts until the backup after the one that
 // noticed it, or as long as OpenLoss returns it.
 func (t *Target) RecentLoss(now time.Time) *Loss {
-	if l := t.Status.Lost; !l.Noticed.IsZero() && !l.Noticed.Before(t.Status.Last.Time) {
+	l := t.Status.Lost
+	backedUpSince := l.Noticed.Before(t.Status.Last.Time)
+	if !l.Noticed.IsZero() && !backedUpSince {
 		return &l
 	}
 	return t.OpenLoss(now)
@@ -145,7 +132,7 @@ func (t *Target) OpenLoss(now time.Time) *Loss {
 		lasts = t.Schedule.Keep
 	}
 	expired := lasts > 0 && now.Sub(l.Noticed) >= lasts
-	if l.Noticed.IsZero() || l.Accepted || l.rescheduled(t.Schedule) || expired {
+	if l.Noticed.IsZero() || l.Accepted || expired {
 		return nil
 	}
 	return &l

@@ -43,16 +43,20 @@ func TestVanishedDirectory(t *testing.T) {
 			t.Error("the chain does not continue")
 		}
 
-		c.schedule(place)
-		c.mount(place)
-		c.expect(t, place, "scheduled before the loss", 2*time.Minute, true, true)
-		c.schedule(place)
-		c.expect(t, place, "scheduled after the loss", 5*time.Second, false, false)
-
 		c.mount(place)
 		c.expect(t, place, "lost again", 2*time.Minute, true, true)
+		c.schedule(place)
+		c.expect(t, place, "scheduled again", 5*time.Second, true, true)
 		c.set(RequestSetting(place, &Request{ID: 2, Full: true}))
-		c.expect(t, place, "a full backup", 3*time.Minute, false, false)
+		c.expect(t, place, "a full backup", 5*time.Second, true, true)
+		c.set(RequestSetting(place, &Request{ID: 3, AcceptLoss: true}))
+		if got := c.expect(t, place, "accepted", 5*time.Second, false, false); got.Status.Last.Base != 0 {
+			t.Errorf("the new chain starts with %+v", got.Status.Last)
+		}
+		c.expect(t, place, "the next backups", 3*time.Minute, false, false)
+
+		c.mount(place)
+		c.expect(t, place, "lost after the acceptance", 2*time.Minute, true, true)
 	})
 }
 
@@ -90,12 +94,10 @@ func TestEmptiedBucket(t *testing.T) {
 			t.Error("the problem outlasts the retention")
 		}
 		c.schedule(place)
-		c.expect(t, place, "scheduled again", time.Second, false, false)
-
-		c.mount(place)
-		c.expect(t, place, "emptied again", 3*time.Minute, false, true)
 		c.set(RequestSetting(place, &Request{ID: 1, Full: true}))
-		c.expect(t, place, "a full backup", 3*time.Minute, false, false)
+		c.expect(t, place, "scheduled again, and a full backup", 3*time.Minute, false, true)
+		c.set(RequestSetting(place, &Request{ID: 2, AcceptLoss: true}))
+		c.expect(t, place, "accepted", 3*time.Minute, false, false)
 	})
 }
 

@@ -41,9 +41,6 @@ type Schedule struct {
 	Plaintext bool `json:"plaintext,omitempty"`
 	// Name lets a deployment tool move or remove its schedule without knowing the previous location.
 	Name string `json:"name,omitempty"`
-	// Unattended says that the schedule does not accept a loss, because no operator has decided that: a deployment tool
-	// has set it, as on each upgrade, or it predates the forcing of the cluster from one member.
-	Unattended bool `json:"unattended,omitempty"`
 }
 
 // Check returns an error if a schedule is invalid.
@@ -66,6 +63,9 @@ type Request struct {
 	Full       bool     `json:"full,omitempty"`
 	Recipients []string `json:"recipients,omitempty"` // empty: those of the schedule
 	Plaintext  bool     `json:"plaintext,omitempty"`  // do not encrypt, whatever the schedule and earlier backups do
+	// AcceptLoss permits the backup although the location has lost earlier ones (see Loss), or may still belong to the
+	// cluster from which this one was forced. Nothing else does: scripts repeat schedules and full backups routinely.
+	AcceptLoss bool `json:"acceptLoss,omitempty"`
 	// FullFor is the replaced request from which this one has Full; 0 if it is its own. See Target.NextRequest.
 	FullFor uint64 `json:"fullFor,string,omitempty"`
 }

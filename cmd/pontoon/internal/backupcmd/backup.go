@@ -98,7 +98,9 @@ encrypted for the same recipients.`,
 	o.ConnOptions.Register(cmd.Flags())
 	cli.AcceptYes(cmd)
 	cmd.Flags().BoolVar(&o.NoWait, "no-wait", false, "start the backup and exit without waiting for it to finish")
-	cmd.Flags().BoolVar(&ask.Full, "full", false, "create a full backup, so that older ones can be pruned; it also accepts that backups were lost")
+	cmd.Flags().BoolVar(&ask.Full, "full", false, "create a full backup, so that older ones can be pruned")
+	cmd.Flags().BoolVar(&ask.AcceptLoss, "accept-loss", false,
+		"continue in a location that has lost backups, or take it over after --force-new-cluster")
 	encryptionFlags(cmd, &ask.Recipients, &ask.Plaintext)
 	return cmd
 }

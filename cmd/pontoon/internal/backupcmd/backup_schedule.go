@@ -45,8 +45,7 @@ defaults apply to new schedules. With no arguments, list the schedules and their
 The cluster retains the history that the next backup needs, even across compactions.
 
 Backups fail if their directory has lost the earlier ones, or if a cluster that was started with --force-new-cluster
-finds a backup that is newer than its data. Setting the schedule again accepts that, unless you pass --name, as
-deployment tools do on each upgrade.`,
+finds a backup that is newer than its data. They resume after pontoon backup create --accept-loss.`,
 		Example: `  pontoon backup schedule s3://backups/prod --every 5m --full 7d --keep 30d
   pontoon backup schedule
   pontoon backup schedule s3://backups/prod --off`,
@@ -142,7 +141,7 @@ const ownerTimeout = 5 * time.Second
 func vetLocation(ctx context.Context, a *cli.Conn, warn io.Writer, location string, aliases []*job.Target) error {
 	if len(aliases) > 0 {
 		t := aliases[0]
-		if l := t.RecentLoss(time.Now()); l != nil { // setting the schedule may accept it
+		if l := t.RecentLoss(time.Now()); l != nil {
 			fmt.Fprintf(warn, "warning: %s: %s\n", location, lossText(l))
 		}
 		if t.Schedule != nil && t.Status.Error == "" && !t.Status.Last.Time.IsZero() {
@@ -210,7 +209,6 @@ func (o *scheduleOptions) edited(fs *pflag.FlagSet, aliases []*job.Target) (*job
 			"pass --recipient, or --no-encryption to turn encryption off")}
 	}
 	s.Since = time.Now().UTC()
-	s.Unattended = o.named.Name != ""
 	if err := s.Check(); err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}

@@ -87,7 +87,7 @@ func TestForcedClusterKeepsSettings(t *testing.T) {
 	if st := backUp(t, n, location, job.Request{ID: 4}); !strings.Contains(st.RequestError, "may still be running") {
 		t.Errorf("the forced cluster does not let the original go first: %+v", st)
 	}
-	if st := backUp(t, n, location, job.Request{ID: 5, Full: true}); st.RequestError != "" || st.Last.Base != 0 {
+	if st := backUp(t, n, location, job.Request{ID: 5, AcceptLoss: true}); st.RequestError != "" || st.Last.Base != 0 {
 		t.Errorf("the first backup of the forced cluster should be full: %+v", st)
 	}
 }
