@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -195,6 +196,8 @@ func TestHistoryGoesWithoutRoom(t *testing.T) {
 		go func() {
 			done <- c.Node(streaming).Process().KV().RangeStream(&pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}, stream)
 		}()
+		resume := sync.OnceFunc(func() { close(stream.resume) })
+		defer resume()
 		watcher := watchWithPrevious(t, c.Node(silent))
 		defer watcher.Close()
 		time.Sleep(time.Second)
@@ -214,7 +217,7 @@ func TestHistoryGoesWithoutRoom(t *testing.T) {
 		c.Eventually(6*time.Second, "a node has no room", func() error {
 			return errors.Join(collectedOn(c, 1, last), collectedOn(c, 2, last), collectedOn(c, 4, last), collectedOn(c, 5, last))
 		})
-		close(stream.resume)
+		resume()
 		if err := <-done; !errors.Is(err, rpctypes.ErrGRPCCompacted) || slices.Contains(stream.values, "new") {
 			t.Errorf("the overtaken stream got %v, and %v", stream.values, err)
 		}
