@@ -75,14 +75,32 @@ func (s *session) rebase(ctx context.Context) error {
 	return s.commit(ctx)
 }
 
-// rewriteAll puts the keys again, in the order of their mod revisions. After an interruption, only the destination's
-// history still has that order.
+// rewriteAll puts the keys again, until all are above a base. It takes a second pass if the base has risen since an
+// interrupted one began.
 func (s *session) rewriteAll(ctx context.Context, base int64) error {
+	for {
+		if s.rec.Rebasing == 0 {
+			if err := s.commit(ctx); err != nil {
+				return err
+			}
+			s.rec.Rebasing = s.revision
+		}
+		if err := s.rewriteRest(ctx, base); err != nil || s.rec.Rebasing >= base {
+			return err
+		}
+		s.rec.Rebasing = 0
+	}
+}
+
+// rewriteRest puts the keys that the current pass has not reached, in the order of their mod revisions. All that it has
+// reached rank before them, so it can resume without any history.
+func (s *session) rewriteRest(ctx context.Context, base int64) error {
 	var queue changeQueue
 	defer queue.clear()
-	collect := func(p *page) error {
+	err := s.dst.with(sampled).scan(ctx, s.spans, func(p *page) error {
 		for _, kv := range p.kvs {
-			if kv.ModRevision > base && !s.rec.ordered(kv) {
+			reached := kv.ModRevision > s.rec.Rebasing
+			if reached || kv.ModRevision > base && !s.rec.ordered(kv) {
 				continue
 			}
 			if err := queue.add(change{revision: kv.ModRevision, kind: update, kv: kv}); err != nil {
@@ -90,19 +108,10 @@ func (s *session) rewriteAll(ctx context.Context, base int64) error {
 			}
 		}
 		return nil
-	}
-	from := s.dst.with(sampled)
-	from.revision = s.rec.Rebasing
-	err := from.scan(ctx, s.spans, collect)
-	if compacted(err) && from.revision != 0 {
-		s.adopter.Notice(s.rec.Name + ": warning: the order of the keys' mod revisions is lost, because their history is compacted")
-		s.rec.InOrder, s.rec.Rebasing = false, 0
-		return s.rewriteAll(ctx, base)
-	}
+	})
 	if err != nil {
 		return err
 	}
-	s.rec.Rebasing = cmp.Or(s.rec.Rebasing, max(s.revision, s.lastStep))
 	for queue.length > 0 {
 		changes, _, err := queue.take(pageKeysMax)
 		if err != nil {

@@ -221,7 +221,9 @@ func nextSeries(steps [][]change, stepLimit, keyLimit int) (series [][]change, k
 // writeSeries writes the first steps with one request, and returns how many. It may have written more, which the next call
 // replaces.
 func (s *session) writeSeries(ctx context.Context, series [][]change) (done int, _ error) {
-	if err := s.vacate(ctx, slices.Concat(series...), len(series) > 2); err != nil {
+	// Registering puts keys ahead of their turn, and a resumed rebase would leave them there. Its keys have their leases anyway.
+	register := len(series) > 2 && s.rec.Rebasing == 0
+	if err := s.vacate(ctx, slices.Concat(series...), register); err != nil {
 		return 0, err
 	}
 	steps := make([][]*pb.RequestOp, len(series))

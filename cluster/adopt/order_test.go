@@ -46,6 +46,7 @@ func TestCrashesWhileOrdering(t *testing.T) {
 	}
 }
 
+// The destination's history is compacted before the rebase resumes.
 func TestCrashWhileRebasing(t *testing.T) {
 	for requests := 1; requests < 12; requests += longtest.Pick(5, 1) {
 		following(t, func(w *world, src *fake) {
@@ -53,11 +54,29 @@ func TestCrashWhileRebasing(t *testing.T) {
 			w.follow(Following)
 			w.killAfter(writesSeries, requests)
 			w.wantError(w.cut(unlimited, stopSource), errKilled.Error())
+			w.dst.floor = w.dst.revision
 			src.put("/r/~", "changed", 0)
 			w.must(w.cut(unlimited, stopSource))
 			w.checkCut()
 		})
 	}
+}
+
+// The source jumps again while a rebase is interrupted, so the keys that it has reached are below the new base.
+func TestBaseRisesWhileRebasing(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		src.revision = w.record("a").Base
+		w.follow(Following)
+		w.killAfter(writesSeries, 3)
+		w.wantError(w.cut(unlimited, stopSource), errKilled.Error())
+		rec := w.record("a")
+		src.revision = rec.BaseAtCut()
+		rec.Highest = src.revision
+		w.manual = true
+		w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
+		w.must(w.cut(unlimited, stopSource))
+		w.checkCut()
+	})
 }
 
 func TestRevisionStaysOne(t *testing.T) {
