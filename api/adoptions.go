@@ -41,7 +41,7 @@ func (svc *Services) admitByGate(ctx context.Context, op proto.Message, by gate.
 
 func readerOf(ctx context.Context, root bool) gate.Reader {
 	switch {
-	case len(namespace.Of(ctx)) > 0:
+	case len(namespace.Of(ctx)) > 0, gate.IsCopier(ctx):
 		return gate.Tenant
 	case guard.IsNode(ctx) && !guard.FromOwner(ctx):
 		return gate.Adopter

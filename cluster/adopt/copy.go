@@ -48,6 +48,11 @@ func (s *session) tryStep(ctx context.Context) (err error) {
 	if err := s.checkSource(ctx, p.header); err != nil {
 		return err
 	}
+	if hasNews := len(p.kvs) > 0 || p.header.Revision > s.events.revision; hasNews && s.rec.From.Snapshot == "" {
+		if err := s.rec.checkNotAdopting(ctx, s.src); err != nil {
+			return err
+		}
+	}
 	read := time.Now()
 	if err := s.catchUp(ctx, p.header.Revision); err != nil {
 		return err

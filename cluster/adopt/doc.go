@@ -24,6 +24,7 @@
 //     So no revision that a client remembers from the source is valid in the destination. In a tenant, raising its
 //     start replaces the compaction. A clone has no such clients.
 //   - No key is written to the successor of a tenant, or copied from that of Spec.SourceNamespace.
+//   - No key is copied that the source itself is still adopting.
 //   - Keys are created and last changed in the source's order, so locks and queues keep their ranks.
 //   - Leases have a TTL of over a century until the cut, so they need no running adopter.
 //   - That TTL changes whenever an ID is reused, and a revocation names it. So a delayed one hits no later lease.

@@ -78,6 +78,11 @@ func (a *Adopter) Plan(ctx context.Context, spec Spec) (*Plan, error) {
 	if _, err := p.bindSource(ctx, src); err != nil {
 		return nil, err
 	}
+	if spec.From.Snapshot == "" {
+		if err := spec.checkNotAdopting(ctx, src); err != nil {
+			return nil, err
+		}
+	}
 	if p.Hiding, err = a.Hiding(ctx, &Record{Spec: spec, Clone: p.Clone}); err != nil {
 		return nil, err
 	}

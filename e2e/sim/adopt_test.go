@@ -132,6 +132,24 @@ func TestClosedPrefix(t *testing.T) {
 	})
 }
 
+// Root may read around and within a whole copy, but not in order to pass it on.
+func TestCopierReadsNoCopy(t *testing.T) {
+	adopting(t, func(c *Cluster, at func(int) endpoint, set func(string, []byte)) {
+		read := func(ctx context.Context, key, end string) (any, error) {
+			op := &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte(end)}}
+			return at(4).kv().Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{{Request: op}}})
+		}
+		set(gate.ClosedSetting+"a", closedPrefix("a/"))
+		time.Sleep(gate.RecentFor + time.Second)
+		copier := gate.AsCopier(c.t.Context())
+		c.must(errorOf(read(c.t.Context(), "a", "b")))
+		c.must(wantClosed(read(copier, "a", "b")))
+		c.must(errorOf(read(copier, "a0", "b")))
+		set(gate.ClosedSetting+"a", nil)
+		c.must(errorOf(read(copier, "a", "b")))
+	})
+}
+
 // A node is cut off while a copy begins, and has the first keys before its next report.
 func TestReconnectedNodeHidesCopy(t *testing.T) {
 	adopting(t, func(c *Cluster, at func(int) endpoint, set func(string, []byte)) {

@@ -23,6 +23,8 @@ const (
 	catchUpMax = 5 * time.Second
 	// adopterHeader marks the adopter's reads.
 	adopterHeader = "pontoon-adopter"
+	// copierHeader marks the reads of a client that copies keys to another cluster.
+	copierHeader = "pontoon-copier"
 )
 
 // Reader is a kind of client. Each may read more of an adoption than the one before.
@@ -38,6 +40,16 @@ const (
 // AsAdopter marks the calls of an outgoing context as the adopter's.
 func AsAdopter(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, adopterHeader, "1")
+}
+
+// AsCopier makes the calls of an outgoing context those of a Tenant, since all that they read becomes one data set.
+func AsCopier(ctx context.Context) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, copierHeader, "1")
+}
+
+// IsCopier reports whether an incoming call was marked by AsCopier.
+func IsCopier(ctx context.Context) bool {
+	return len(metadata.ValueFromIncomingContext(ctx, copierHeader)) > 0
 }
 
 // RootReader returns the Reader of an incoming call by root. The mark means nothing for other clients.
