@@ -85,7 +85,7 @@ func approach(ctx context.Context, all []*session, o CutOptions) error {
 			return err
 		}
 	}
-	if err := checkFaithful(all); err != nil {
+	if err := checkFaithful(ctx, all); err != nil {
 		return err
 	}
 	follow := func() error { return converge(ctx, all, o.MaxPause) }
@@ -105,7 +105,7 @@ func approach(ctx context.Context, all []*session, o CutOptions) error {
 	if err := synchronize(ctx, all, o.MaxPause); err != nil {
 		return err
 	}
-	if err := checkFaithful(all); err != nil || !o.StopSource {
+	if err := checkFaithful(ctx, all); err != nil || !o.StopSource {
 		return err
 	}
 	noteExposed(ctx, all)
@@ -113,9 +113,9 @@ func approach(ctx context.Context, all []*session, o CutOptions) error {
 }
 
 // checkFaithful returns an error if clients would find equal keys, but not their order or their leases.
-func checkFaithful(all []*session) error {
+func checkFaithful(ctx context.Context, all []*session) error {
 	for _, s := range all {
-		if err := cmp.Or(s.rec.CheckOrder(), s.checkLeaseOwners()); err != nil {
+		if err := cmp.Or(s.rec.CheckOrder(), s.checkLeaseOwners(ctx)); err != nil {
 			return err
 		}
 	}

@@ -142,11 +142,15 @@ func (a *Adopter) Hiding(ctx context.Context, r *Record) (Hiding, error) {
 	return Hiding{tenants, outside && !r.Clone}, err
 }
 
-// checkLeaseOwners returns an error if tenants would get keys with leases that are not theirs. The leases may have
+// checkLeaseOwners returns an error if tenants would get keys with leases that are not theirs. Both may have
 // appeared since the preview.
-func (s *session) checkLeaseOwners() error {
-	if s.rec.AllowUnowned || s.rec.Namespace != "" || len(s.tenants) == 0 || len(s.leases.listed) == 0 {
+func (s *session) checkLeaseOwners(ctx context.Context) error {
+	if s.rec.AllowUnowned || s.rec.Namespace != "" || len(s.leases.listed) == 0 {
 		return nil
+	}
+	tenants, err := s.adopter.targetTenants(ctx, &s.rec.Spec)
+	if err != nil || len(tenants) == 0 {
+		return err
 	}
 	return fmt.Errorf("%w: abort the adoption, and adopt each tenant separately with --tenant, or accept that with pontoon adopt start %s --force",
 		ErrUnowned, s.rec.Name)

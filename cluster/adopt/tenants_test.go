@@ -265,3 +265,20 @@ func TestCutOfSeveralTenantsWithLeases(t *testing.T) {
 		w.must(w.cut(unlimited, stopSource))
 	})
 }
+
+// The prefix gets a tenant after the adoption has begun.
+func TestCutIntoLaterTenantWithLeases(t *testing.T) {
+	inWorld(t, 1, []Spec{{Name: "a", Prefix: "/t/", As: "/blue/"}}, func(w *world) {
+		src, a := w.sources["a"], w.adopter(unlimited)
+		src.leases[7] = 60
+		src.put("/t/k", "", 7)
+		a.AllowUnowned = false
+		p, err := a.Plan(w.t.Context(), w.specs[0])
+		w.must(err)
+		w.must(a.Create(w.t.Context(), p))
+		w.dst.setTenants("/blue/")
+		_, err = a.Cut(w.t.Context(), []string{"a"}, stopSource)
+		w.wantError(err, "--force")
+		w.wantStopped(src, false)
+	})
+}
