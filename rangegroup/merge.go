@@ -201,6 +201,7 @@ func (r *Replica) applyAbsorb(b *storage.Batch, op *pontoonpb.AbsorbRequest) err
 	r.applied.GCFloor = max(r.applied.GCFloor, ids.Revision(op.GcFloor))
 	r.applied.MaxRevision = max(r.applied.MaxRevision, ids.Revision(op.MaxRevision))
 	r.applied.Mark = max(r.applied.Mark, other.applied.Mark)
+	r.applied.AuthFence = max(r.applied.AuthFence, other.applied.AuthFence)
 	r.written.skipTo(other.applied.MaxRevision)
 	b.SetDescriptor(r.id, &d, r.conf)
 	if other != nil {

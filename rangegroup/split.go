@@ -79,6 +79,7 @@ func (r *Replica) applySplit(b *storage.Batch, op *pontoonpb.SplitRequest) error
 	born := InitialState(right, r.replica, r.conf)
 	born.Applied.GCFloor, born.Applied.MaxRevision = r.applied.GCFloor, r.applied.MaxRevision
 	born.Applied.Collected = r.applied.Collected
+	born.Applied.AuthFence = r.applied.AuthFence
 	// Any revision so far may have keys in both ranges.
 	r.applied.Mark = r.applied.MaxRevision
 	born.Applied.Mark = r.applied.MaxRevision

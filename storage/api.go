@@ -69,6 +69,9 @@ type Applied struct {
 	// ranges, or of one in pieces. A recovery may keep the later revisions without looking at other ranges. Mark is at most
 	// MaxRevision, and equal to it if nothing better is known.
 	Mark ids.Revision
+	// AuthFence is the newest version of users and roles that had taken access away when an applied entry was proposed.
+	// A recovery must not combine the replica's newest keys with older users. It is 0 if nothing is known.
+	AuthFence uint64
 }
 
 // RangeState is the complete state by range id from which a replica starts.

@@ -9,8 +9,8 @@ import (
 )
 
 func TestAppliedKeepsMark(t *testing.T) {
-	for _, mark := range []ids.Revision{0, 7, 900} {
-		want := Applied{Index: 1, Term: 2, GCFloor: 4, Collected: 3, MaxRevision: 900, Mark: mark}
+	for _, want := range []Applied{{}, {Mark: 7}, {Mark: 900}, {Mark: 7, AuthFence: 300}, {Mark: 900, AuthFence: markTag}} {
+		want.Index, want.Term, want.GCFloor, want.Collected, want.MaxRevision = 1, 2, 4, 3, 900
 		bare := appendApplied(nil, want)
 		withStats := rangestats.Unknown(ids.UserSpace).Save(bare, false, func(uint64, []byte) {})
 		for _, record := range [][]byte{bare, withStats} {

@@ -244,9 +244,12 @@ func decodeHardState(v []byte) (*raftpb.HardState, error) {
 	return &raftpb.HardState{Term: &term, Vote: &vote, Commit: &commit}, nil
 }
 
-// markTag precedes the mark in an applied record, as its distance from MaxRevision. It stands where earlier releases
-// expect the format of the statistics, so these compute them again, and drop the mark with their next write.
-const markTag = 0x7f
+// These tags precede the optional numbers of an applied record, in this order. They stand where earlier releases expect
+// the format of the statistics, so these compute them again, and drop the numbers with their next write.
+const (
+	markTag      = 0x7f // the mark, as its distance from MaxRevision
+	authFenceTag = 0x7e
+)
 
 func appendApplied(dst []byte, a Applied) []byte {
 	dst = binary.AppendUvarint(dst, a.Index)
@@ -254,23 +257,40 @@ func appendApplied(dst []byte, a Applied) []byte {
 	dst = binary.AppendUvarint(dst, uint64(a.GCFloor))
 	dst = binary.AppendUvarint(dst, uint64(a.MaxRevision))
 	dst = binary.AppendUvarint(dst, uint64(a.Collected))
-	if a.Mark >= a.MaxRevision {
-		return dst
+	if a.Mark < a.MaxRevision {
+		dst = append(dst, markTag)
+		dst = binary.AppendUvarint(dst, uint64(a.MaxRevision-a.Mark))
 	}
-	dst = append(dst, markTag)
-	return binary.AppendUvarint(dst, uint64(a.MaxRevision-a.Mark))
+	if a.AuthFence > 0 {
+		dst = append(dst, authFenceTag)
+		dst = binary.AppendUvarint(dst, a.AuthFence)
+	}
+	return dst
 }
 
-func decodeApplied(v []byte, a *Applied) error {
-	var floor, most, collected, tag, sinceMark uint64
-	v = append(slices.Clip(v), 0, 0, 0) // a record may lack the last three numbers
-	err := uvarintsInto(v, &a.Index, &a.Term, &floor, &most, &collected, &tag, &sinceMark)
-	a.GCFloor, a.MaxRevision, a.Collected = ids.Revision(floor), ids.Revision(most), ids.Revision(collected)
-	a.Mark = a.MaxRevision
-	if tag == markTag {
-		a.Mark -= ids.Revision(sinceMark)
+func decodeApplied(v []byte, a *Applied) (err error) {
+	var floor, most, collected, sinceMark uint64
+	v = append(slices.Clip(v), 0) // a record may lack the last number
+	for _, number := range []*uint64{&a.Index, &a.Term, &floor, &most, &collected} {
+		if *number, v, err = uvarints1(v); err != nil {
+			return err
+		}
 	}
+	if sinceMark, v, err = taggedUvarint(v, markTag); err != nil {
+		return err
+	}
+	a.GCFloor, a.MaxRevision, a.Collected = ids.Revision(floor), ids.Revision(most), ids.Revision(collected)
+	a.Mark = a.MaxRevision - ids.Revision(sinceMark)
+	a.AuthFence, _, err = taggedUvarint(v, authFenceTag)
 	return err
+}
+
+// taggedUvarint reads the number after a tag. It returns 0 and all of v unless v begins with that tag.
+func taggedUvarint(v []byte, tag byte) (n uint64, rest []byte, _ error) {
+	if len(v) == 0 || v[0] != tag {
+		return 0, v, nil
+	}
+	return uvarints1(v[1:])
 }
 
 func decodeTruncated(v []byte, to *EntryID) error { return uvarintsInto(v, &to.Term, &to.Index) }

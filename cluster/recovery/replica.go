@@ -26,6 +26,7 @@ type Replica struct {
 	Applied          uint64
 	MaxRevision      ids.Revision
 	Mark             ids.Revision // see storage.Applied
+	AuthFence        uint64       // likewise
 	GCFloor          ids.Revision
 	Quarantined      bool // it was found inconsistent with the other replicas
 }
@@ -77,7 +78,7 @@ func describe(e *storage.Engine, node ids.NodeID, s *storage.RangeState) (r *Rep
 		Node: node, ID: s.Replica, Desc: s.Descriptor, Applied: s.Applied.Index,
 		Voters: s.ConfState.GetVoters(), Outgoing: s.ConfState.GetVotersOutgoing(),
 		Last:        storage.EntryID{Term: s.Applied.Term, Index: s.Last},
-		MaxRevision: s.Applied.MaxRevision, Mark: s.Applied.Mark, GCFloor: s.Applied.GCFloor,
+		MaxRevision: s.Applied.MaxRevision, Mark: s.Applied.Mark, AuthFence: s.Applied.AuthFence, GCFloor: s.Applied.GCFloor,
 	}
 	if r.Quarantined, err = e.Quarantined(s.Descriptor.ID, s.Replica); err == nil && r.HasTail() {
 		r.Last.Term, err = e.Term(s.Descriptor.ID, s.Last)

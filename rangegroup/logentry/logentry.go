@@ -16,7 +16,7 @@ type Kind byte
 const (
 	// Writes carries the versions that one or more requests wrote.
 	Writes Kind = 1
-	// Floor raises the physical compaction floor G.
+	// Floor raises the physical compaction floor G, or the auth fence; see AuthFenceEntry.
 	Floor Kind = 2
 	// Steps also carries steps of transactions over several ranges. It may carry nothing at all: then it
 	// only proves that its leader led.
@@ -67,6 +67,20 @@ type Header struct {
 	Deletes []storage.SpanDelete
 	// Staged are the values that are cut out of the write set, in order.
 	Staged []StagedValue
+}
+
+// AuthFenceEntry returns the data of an entry that raises storage.Applied.AuthFence. It is a Floor entry with the version
+// in First. Earlier releases apply that without any effect, so it needs no feature gate.
+func AuthFenceEntry(version uint64) []byte {
+	return Header{Kind: Floor, First: ids.Revision(version)}.Append(nil)
+}
+
+// AuthFence returns the version in an AuthFenceEntry, and 0 for other entries.
+func (h *Header) AuthFence() uint64 {
+	if h.Kind != Floor {
+		return 0
+	}
+	return uint64(h.First)
 }
 
 // Size is at least the length of the header.

@@ -68,7 +68,7 @@ func (pl *Pipeline) Ready() bool { return pl.ready }
 // Renew returns the next pipeline of the same term, after a split or a merge. This one must be stopped.
 func (pl *Pipeline) Renew() (*Pipeline, error) {
 	next := newPipeline(pl.deps, pl.owner, pl.id, pl.term, pl.last, pl.proven)
-	next.registered, next.lastRev, next.lastResolved = pl.registered, pl.lastRev, pl.lastResolved
+	next.registered, next.lastRev, next.logged = pl.registered, pl.lastRev, pl.logged
 	if !pl.ready {
 		return next, nil // entries of earlier leaders are still to be applied
 	}

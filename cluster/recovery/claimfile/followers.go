@@ -51,8 +51,8 @@ func (f *followers) due(replicas []rangegroup.Status, current ids.Revision, hasE
 	return ranges
 }
 
-// unfenced returns the range with the newest write after a fence's revision, or nil. It does so once for each write. Log
-// entries carry claims but no fences, so only the leader can tell whether the write has followed a change to the users.
+// unfenced returns the range with the newest write after a fence's revision, or nil. It does so once for each write. The
+// leader's response dates the fence, so that the write survives a recovery whose users lack a later change.
 func (f *followers) unfenced(replicas []rangegroup.Status, fenced ids.Revision) (newest *ids.Descriptor) {
 	for _, s := range replicas {
 		if s.Leader != 0 && s.MaxRevision > max(fenced, f.fenceAsked) {

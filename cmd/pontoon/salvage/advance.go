@@ -164,7 +164,9 @@ func (v *survivors) addWrites(to revisionSet, r *recovery.Range, after ids.Revis
 // usersLimit returns the newest revision whose keys may be saved with the surviving users. A later write may have relied
 // on a revocation that they lack. It returns 0 if they lack one, and no recorded revision is known to precede it.
 func (v *survivors) usersLimit() ids.Revision {
-	lacking, limit := false, ids.Revision(0)
+	// The logs show exactly whether a revocation is missing. The claim files lag, but tell which revisions preceded it.
+	lacking := slices.ContainsFunc(v.plan.Ranges, func(r *recovery.Range) bool { return r.Survivor.AuthFence > v.users.Version() })
+	var limit ids.Revision
 	for _, c := range v.copies {
 		for _, f := range c.recorded {
 			for _, fence := range f.Fences {

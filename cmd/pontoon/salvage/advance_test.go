@@ -219,26 +219,65 @@ func TestOneOfTwoLosesNothing(t *testing.T) {
 	})
 }
 
-// The survivor has a write that relies on auth, but not the change that has enabled it.
+// The survivor has a write that relies on auth, but not the change that has enabled it. It may fail before its claim file
+// has that change.
 func TestKeysAreNotNewerThanUsers(t *testing.T) {
+	for _, failsAfter := range []time.Duration{time.Millisecond, threeRounds} {
+		synctest.Test(t, func(t *testing.T) {
+			c, o := startLed(t, 3), &oracle{}
+			o.write(t, c.nodes[0], "k1")
+			public := o.last
+			time.Sleep(2 * time.Second)
+			c.mute(ids.PlacementRange)
+			addRoot(t, c.nodes[0].Auth())
+			o.write(t, c.nodes[0], "k1/secret")
+			time.Sleep(failsAfter)
+			m := c.lastLeft()
+			if _, _, err := save(m.Options); err == nil || !strings.Contains(err.Error(), "change to users") {
+				t.Errorf("after %v: got %v", failsAfter, err)
+			}
+			m.Rewind = RewindToConsistent
+			s := m.salvage(t)
+			if o.check(t, s, public); s.content.Auth.Enabled || s.keys["k1/secret"] > 0 {
+				t.Errorf("after %v: auth is enabled: %v; keys: %v", failsAfter, s.content.Auth.Enabled, s.keys)
+			}
+		})
+	}
+}
+
+// The survivor has the change to the users too.
+func TestRecentRevocationLosesNoPuts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, o := startLed(t, 3), &oracle{}
 		o.write(t, c.nodes[0], "k1")
-		public := o.last
-		time.Sleep(2 * time.Second)
-		c.mute(ids.PlacementRange)
+		time.Sleep(threeRounds)
 		addRoot(t, c.nodes[0].Auth())
 		o.write(t, c.nodes[0], "k1/secret")
-		time.Sleep(threeRounds)
-		m := c.lastLeft()
-		if _, _, err := save(m.Options); err == nil || !strings.Contains(err.Error(), "change to users") {
-			t.Errorf("got %v", err)
-		}
-		m.Rewind = RewindToConsistent
-		s := m.salvage(t)
-		if o.check(t, s, public); s.content.Auth.Enabled || s.keys["k1/secret"] > 0 {
-			t.Errorf("auth is enabled: %v; keys: %v", s.content.Auth.Enabled, s.keys)
-		}
+		time.Sleep(time.Millisecond)
+		o.checkNothingLost(t, c.lastLeft())
+	})
+}
+
+// Either half of a split may be the only one that survives.
+func TestSplitKeepsAuthFence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, o := startLed(t, 1), &oracle{}
+		addRoot(t, c.nodes[0].Auth())
+		o.write(t, c.nodes[0], "k1", "k2")
+		_, err := c.nodes[0].Admin().RangeSplit(auth.AsNode(t.Context()), &pontoonpb.RangeSplitRequest{Key: []byte("k2")})
+		must(t, err)
+		c.close()
+		m := newImages()
+		m.take(t, c, 0)
+		m.editEngine(t, func(_ string, e *storage.Engine) {
+			replicas, err := recovery.Scan(1, e)
+			must(t, err)
+			for _, r := range ofUserKeys(replicas) {
+				if half := r.Desc.Span.Overlaps(ids.UserSpan([]byte("k1"), []byte("k3"))); half && r.AuthFence == 0 {
+					t.Errorf("%v has no auth fence", r.Desc)
+				}
+			}
+		})
 	})
 }
 

@@ -42,7 +42,7 @@ func testState() storage.RangeState {
 		Descriptor: &ids.Descriptor{ID: 9, Span: ids.UserSpace, Generation: 3, Replicas: []ids.ReplicaDesc{{Node: 1, Replica: 1}}},
 		Replica:    1, ConfState: raftpb.EnsureConfState(&raftpb.ConfState{Voters: []uint64{1}}),
 		HardState: &raftpb.HardState{Term: new(uint64(7))}, Truncated: storage.EntryID{Term: 7, Index: 5}, Last: 5,
-		Applied: storage.Applied{Index: 5, Term: 7, GCFloor: 3, MaxRevision: 99, Collected: 3, Mark: 42},
+		Applied: storage.Applied{Index: 5, Term: 7, GCFloor: 3, MaxRevision: 99, Collected: 3, Mark: 42, AuthFence: 8},
 	}
 }
 

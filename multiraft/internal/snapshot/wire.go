@@ -72,6 +72,7 @@ const (
 	fieldRepair    protowire.Number = 1001
 	fieldForQuorum protowire.Number = 1002
 	fieldSinceMark protowire.Number = 1003 // MaxRevision minus Mark, so that its absence is safe
+	fieldAuthFence protowire.Number = 1004
 )
 
 func appendHint(b []byte, field protowire.Number, value uint64) []byte {
@@ -96,6 +97,8 @@ func (h *Header) readHints(b []byte) {
 			h.ForQuorum = value != 0
 		case field == fieldSinceMark && value <= uint64(h.State.Applied.MaxRevision):
 			h.State.Applied.Mark = h.State.Applied.MaxRevision - ids.Revision(value)
+		case field == fieldAuthFence:
+			h.State.Applied.AuthFence = value
 		}
 		b = b[tag+protowire.ConsumeFieldValue(field, typ, b[tag:]):]
 	}
@@ -112,6 +115,7 @@ func (h *Header) Encode() ([]byte, error) {
 	desc = appendHint(desc, fieldForQuorum, protowire.EncodeBool(h.ForQuorum))
 	a := h.State.Applied
 	desc = appendHint(desc, fieldSinceMark, uint64(a.MaxRevision-a.Mark))
+	desc = appendHint(desc, fieldAuthFence, a.AuthFence)
 	conf, err := proto.Marshal(h.State.ConfState)
 	if err != nil {
 		return nil, err
