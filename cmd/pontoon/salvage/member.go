@@ -22,7 +22,12 @@ func memberOptions(dir, scratch string, log *zap.Logger, progress func(int64)) O
 		if err := complete(s); err != nil {
 			return err
 		}
-		if r := s.Rewound; r != nil {
+		switch r := s.Rewound; {
+		case r == nil:
+		case r.Dropped == 0:
+			log.Warn("kept all writes of this member, but not their history; watchers will relist",
+				zap.Int64("revision", int64(r.Revision)), zap.Strings("caveats", r.Caveats))
+		default:
 			log.Warn("dropped the newest writes of this member, so that no transaction is partly applied; watchers will relist",
 				zap.Int64("revision", int64(r.Revision)), zap.Int64("newest-revision", int64(r.Newest)),
 				zap.Int("dropped-writes", r.Dropped), zap.String("limited-by", r.Cause()), zap.Strings("caveats", r.Caveats))
