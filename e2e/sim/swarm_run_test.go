@@ -231,6 +231,9 @@ func (r *swarmRun) startWorkloads() {
 		r.every(4*time.Second, r.startClient)
 		r.recycleTenant()
 	}
+	if r.on["stray-joins"] {
+		r.every(3*time.Second, r.joinAsStray)
+	}
 }
 
 // checkConverges checks that the faults have left nothing behind.

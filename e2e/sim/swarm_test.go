@@ -127,6 +127,9 @@ func drawSwarm(seed uint64) *swarm {
 	if seed%7 == 3 && s.allows("adoption") { // a draw would change the episodes of every seed
 		s.use("adoption")
 	}
+	if seed%11 == 4 && s.allows("stray-joins") {
+		s.use("stray-joins")
+	}
 	if seed%7 == 5 {
 		s.use("tight-disks")
 	}
@@ -219,6 +222,9 @@ func (s *swarm) configure(i int, cfg *node.Config) {
 	}
 	if s.on["scarce-room"] && i%2 == 1 { // floors expire within seconds, also for leaders that have room
 		cfg.Room = func() int64 { return 32 << 10 }
+	}
+	if s.on["stray-joins"] {
+		cfg.InitialClusterToken = swarmToken
 	}
 	if s.on["checkpoints"] {
 		cfg.LeaseCheckpointInterval = time.Second
