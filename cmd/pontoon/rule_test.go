@@ -91,9 +91,16 @@ func TestRestoredRules(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "dev.json"), []byte(layout), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.says(`(?s)2 placement rules.*"/t/" depends on node labels.*"/u/" cannot be met`, 0,
-		"import", location, "--data-dir", filepath.Join(dir, "n1"), "--name=n1",
-		"--initial-cluster-token=pontoon-dev", "--initial-cluster=n1=http://"+peer, "--initial-advertise-peer-urls=http://"+peer)
+	restore := func(flags ...string) []string {
+		return append([]string{
+			"import", location, "--data-dir", filepath.Join(dir, "n1"), "--name=n1",
+			"--initial-cluster-token=pontoon-dev", "--initial-cluster=n1=http://" + peer, "--initial-advertise-peer-urls=http://" + peer,
+		}, flags...)
+	}
+	r.says(`"/t/" may exclude this node.*--node-labels`, 1, restore()...)
+	r.says(`"/t/" excludes this node.*--allow-excluded-replicas`, 1, restore("--node-labels=role=events")...)
+	r.does(0, restore("--node-labels=role=events", "--allow-excluded-replicas", "--data-dir", t.TempDir())...)
+	r.says(`(?s)2 placement rules.*"/t/" depends on node labels.*"/u/" cannot be met`, 0, restore("--node-labels=role=main")...)
 	d = startDev(t, "--nodes=1", "--data-dir", dir)
 	defer d.Stop(t)
 	r.cli = d.Client(t)

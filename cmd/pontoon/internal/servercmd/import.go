@@ -32,6 +32,8 @@ type importOptions struct {
 	offline bool
 	// keepMembers stores the membership with the data, as `snapshot restore` does.
 	keepMembers bool
+	// allowExcluded accepts replicas on a node that a restored placement rule excludes.
+	allowExcluded bool
 }
 
 // importFlags registers the flags of `pontoon import`, which the server has as well.
@@ -51,6 +53,8 @@ func (o *serverOptions) importFlags(fs *pflag.FlagSet) {
 		"mark the history as compacted, so that watchers resynchronize (required with --bump-revision)")
 	fs.BoolVar(&i.WithoutAuth, "without-auth", false,
 		"do not import users and roles; all clients get full access")
+	fs.BoolVar(&i.allowExcluded, "allow-excluded-replicas", false,
+		"import keys even if a placement rule excludes this node; they move once the cluster runs")
 }
 
 // importHelp are the flags that the help of `pontoon import` lists. It accepts all flags of the server, so
@@ -58,6 +62,7 @@ func (o *serverOptions) importFlags(fs *pflag.FlagSet) {
 var importHelp = []string{
 	"name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls",
 	"initial-splits", "replicas", "config-file", "skip-hash-check", "bump-revision", "mark-compacted", "without-auth",
+	"node-labels", "allow-excluded-replicas",
 }
 
 func newImportCommand() *cobra.Command {
@@ -213,6 +218,9 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 	end()
 	if err != nil {
 		return interrupted(ctx, err)
+	}
+	if err := checkNotExcluded(from.Header().Settings, o); err != nil {
+		return err
 	}
 	fmt.Fprintln(out, text)
 	began := time.Now()
