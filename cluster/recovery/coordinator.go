@@ -40,7 +40,9 @@ type run struct {
 	abandoned []ids.Span
 	// allowPartial is set if the operator accepts partly applied transactions.
 	allowPartial bool
-	report       *pontoonpb.RecoveryReport
+	// dropInherited is set if the operator gives up keys that may be a deleted tenant's; see inherited.go.
+	dropInherited bool
+	report        *pontoonpb.RecoveryReport
 }
 
 // RecoveryPlan implements pontoonpb.RecoveryServer.
@@ -83,7 +85,7 @@ func asStatus(err error, format string) error {
 
 // prepare surveys the cluster and checks that it can be recovered. It changes nothing.
 func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (*run, error) {
-	r := &run{s: s, allowPartial: req.GetAllowPartialTxns() || req.GetRecreateEmpty()}
+	r := &run{s: s, allowPartial: req.GetAllowPartialTxns() || req.GetRecreateEmpty(), dropInherited: req.GetDropInheritedKeys()}
 	if req.GetRecreateEmpty() {
 		r.abandoned = []ids.Span{ids.SystemSpan, ids.UserSpace}
 	}
@@ -131,6 +133,9 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 	}
 	var err error
 	r.report.Ranges, err = r.describe(ctx, targets)
+	if err == nil {
+		_, err = r.planPurges(ctx, targets, r.report.Ranges)
+	}
 	for _, gap := range r.Gaps {
 		r.report.Ranges = append(r.report.Ranges, describeGap(0, gap))
 	}
@@ -237,7 +242,7 @@ func (r *run) checkCatalog(inspected *response) error {
 func (r *run) onSurvivors(ctx context.Context, step string, ranges []*Range) (map[ids.NodeID]*response, error) {
 	reqs := map[ids.NodeID]*request{}
 	for _, g := range ranges {
-		r.addTarget(reqs, step, target{g.Survivor, r.Rebuilt(g)})
+		r.addTarget(reqs, step, target{Replica: g.Survivor, Rebuilt: r.Rebuilt(g)})
 	}
 	resps, errs := r.s.callEach(ctx, reqs)
 	return resps, r.stepError(step, errs)
@@ -324,12 +329,23 @@ func (r *run) rebuild(ctx context.Context, ranges []*Range) error {
 	if err != nil {
 		return err
 	}
+	purges, err := r.planPurges(ctx, ranges, described)
+	if err != nil {
+		return err
+	}
 	for _, d := range described { // report them first, because a step that fails may have rebuilt some
 		same := func(o *pontoonpb.RecoveredRange) bool { return o.Range.Id == d.Range.Id }
 		r.report.Ranges = append(slices.DeleteFunc(r.report.Ranges, same), d)
 	}
-	_, err = r.onSurvivors(ctx, stepRebuild, ranges)
-	return err
+	reqs := map[ids.NodeID]*request{}
+	for _, g := range ranges {
+		r.addTarget(reqs, stepRebuild, target{Replica: g.Survivor, Rebuilt: r.Rebuilt(g), Purges: purges[g.ID]})
+	}
+	resps, errs := r.s.callEach(ctx, reqs)
+	for _, resp := range resps {
+		r.report.InheritedKeys += resp.Deleted
+	}
+	return r.stepError(stepRebuild, errs)
 }
 
 // recoverPlacement rebuilds the placement group if it lacks a quorum.
@@ -468,6 +484,7 @@ func (r *run) compact(ctx context.Context) error {
 	defer cancel()
 	client := r.s.cfg.Client
 	// A client that has seen the current revision resumes at the next one, and that must be below the floor.
+	// The tombstones of purgeKeys get that revision.
 	const unused = 2
 	answer := make(chan exchange.Result, 1)
 	client.Join(exchange.Join{Want: unused, Auth: exchange.Internal, Done: func(a exchange.Result) { answer <- a }})

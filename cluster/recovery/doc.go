@@ -15,6 +15,7 @@
 //	locks.go        healthy ranges with locks whose anchors are rebuilt
 //	outcomes.go     batches whose outcomes the placement group may have lost
 //	whole.go        the check that no transaction is left partly applied; evidence.go has each node's part
+//	inherited.go    keys that a tenant would inherit from a deleted one
 //	resume.go       what a restarted node does by itself about an interrupted recovery
 //	member.go       each node's part of the steps; fence.go has its durable state
 package recovery

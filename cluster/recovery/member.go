@@ -131,6 +131,7 @@ type request struct {
 type target struct {
 	Replica *Replica
 	Rebuilt *ids.Descriptor
+	Purges  []purge // used by the step rebuild
 }
 
 type response struct {
@@ -144,18 +145,19 @@ type response struct {
 	Diverged  []ids.NodeID
 	Fence     fence
 	Seen      catalog.Counters
-	HasMarks  bool // false in 0.8.0, which lacks the step evidence
+	HasMarks  bool // false in 0.8.0, which lacks the step evidence, Tenants and Purges
 	// The step survey sets the newest version that the node has heard of. The step inspect sets that of its placement
 	// replica, and puts that replica's nodes in Members.
 	AuthVersion uint64
 	Contents    map[ids.RangeID]Content // set by the step inspect
-	Deleted     int64                   // set by the step leases
+	Deleted     int64                   // keys; set by the steps rebuild and leases
 	Holds       []catalog.Hold          // set by the step confirm
 	Locked      []ids.RangeID           // set by the step confirm, as is Leads
 	Evidence    *evidence               // set by the step evidence
 	// Set by the step inspect.
 	Outcomes Outcomes
 	InDoubt  []*pontoonpb.BatchInDoubt
+	Tenants  []*pontoonpb.AuthTenant
 }
 
 func (s *Service) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
@@ -199,13 +201,14 @@ func (s *Service) execute(ctx context.Context, req *request) (*response, error) 
 	select {
 	case s.changing <- struct{}{}:
 		defer func() { <-s.changing }()
-		return &response{}, s.change(ctx, req)
+		resp := &response{}
+		return resp, s.change(ctx, req, resp)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-func (s *Service) change(ctx context.Context, req *request) error {
+func (s *Service) change(ctx context.Context, req *request, resp *response) error {
 	if req.Step == stepFence {
 		return s.raiseFence(ctx, req)
 	}
@@ -218,9 +221,9 @@ func (s *Service) change(ctx context.Context, req *request) error {
 		if err := s.saveProgress(req.Doomed, req.Cleared); err != nil {
 			return err
 		}
-		return s.rewrite(ctx, req)
+		return s.rewrite(ctx, req, resp)
 	case stepRebuild:
-		return s.rewrite(ctx, req)
+		return s.rewrite(ctx, req, resp)
 	case stepDrop:
 		for _, t := range req.Targets {
 			s.drop(t.Replica)
@@ -258,6 +261,7 @@ func (s *Service) report() (*response, error) {
 		}
 	}
 	for _, r := range replicas {
+		resp.AuthVersion = max(resp.AuthVersion, r.AuthFence)
 		resp.Seen.Revision = max(resp.Seen.Revision, r.MaxRevision)
 		resp.Seen.NextRange = max(resp.Seen.NextRange, r.Desc.ID+1)
 		if r.GCFloor > 0 {
@@ -313,6 +317,7 @@ func (s *Service) inspect(req *request) (resp *response, err error) {
 			return nil, err
 		}
 		resp.AuthVersion = k.Auth().Version()
+		resp.Tenants = k.Auth().Tenants()
 		for _, n := range k.Nodes() {
 			resp.Members = append(resp.Members, Member{ID: n.ID})
 		}
@@ -332,7 +337,7 @@ func (s *Service) content(d *ids.Descriptor, claims []claimfile.Claim) (Content,
 }
 
 // rewrite replays or rebuilds replicas. It returns when they have applied their whole logs, or when they lead.
-func (s *Service) rewrite(ctx context.Context, req *request) error {
+func (s *Service) rewrite(ctx context.Context, req *request, resp *response) error {
 	c := &s.cfg
 	wanted := map[ids.RangeID]uint64{}
 	for _, t := range req.Targets {
@@ -348,7 +353,14 @@ func (s *Service) rewrite(ctx context.Context, req *request) error {
 			err = c.Ranges.Reopen(id, func() error { return CommitTail(c.Data, r) })
 		default:
 			wanted[id] = r.Last.Index + indexSkip + 1 // the first entry of the new leader
-			err = c.Ranges.Reopen(id, func() error { return Rebuild(c.Data, r, t.Rebuilt, req.Seen.Floor) })
+			err = c.Ranges.Reopen(id, func() error {
+				deleted, err := purgeKeys(c.Data, r, t.Purges, req.Seen.Floor-1)
+				if err != nil {
+					return err
+				}
+				resp.Deleted += deleted
+				return Rebuild(c.Data, r, t.Rebuilt, req.Seen.Floor)
+			})
 		}
 		if err != nil {
 			return fmt.Errorf("range %d: %w", id, err)

@@ -145,7 +145,7 @@ func TestBallots(t *testing.T) {
 		if err := s.loadFence(); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.change(t.Context(), &tc.req); !errors.Is(err, tc.want) {
+		if err := s.change(t.Context(), &tc.req, &response{}); !errors.Is(err, tc.want) {
 			t.Errorf("%+v: %v", tc.req, err)
 		}
 		if !slices.Contains(fenced, 6) || slices.Contains(fenced, 5) {

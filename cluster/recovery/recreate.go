@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -34,12 +36,17 @@ func (r *run) checkGaps(gaps []ids.Span) error {
 	if len(names) == 0 {
 		return nil
 	}
+	return refuse("no replica is reachable for %s: start a node that has one, or pass --recreate-empty to give up "+
+		"these keys permanently (add --dry-run first: it lists them, and warns if the unreachable nodes may still be serving)", firstOf(names, "spans"))
+}
+
+// firstOf lists the first few names, and counts the others.
+func firstOf(names []string, plural string) string {
 	const shown = 5
 	if len(names) > shown {
-		names = append(names[:shown], fmt.Sprintf("%d more spans", len(names)-shown))
+		names = append(names[:shown:shown], fmt.Sprintf("%d more %s", len(names)-shown, plural))
 	}
-	return refuse("no replica is reachable for %s: start a node that has one, or pass --recreate-empty to give up "+
-		"these keys permanently (add --dry-run first: it lists them, and warns if the unreachable nodes may still be serving)", strings.Join(names, ", "))
+	return strings.Join(names, ", ")
 }
 
 // describeGap is the line of the report for keys without a replica. id is 0 until the range exists.
@@ -58,31 +65,74 @@ func (r *run) recreate(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	client, home := r.s.cfg.Client, r.Placement.Survivor.Node
+	client := r.s.cfg.Client
 	listed, err := client.CurrentDirectory(ctx)
 	if err != nil {
 		return err
 	}
-	first, err := client.AllocateRanges(ctx, len(r.Gaps))
+	parts, err := r.placeGaps(ctx)
 	if err != nil {
 		return err
 	}
-	for i, gap := range r.Gaps {
-		d := r.filling(SoleVoter(first+ids.RangeID(i), gap, home).Descriptor, listed)
+	first, err := client.AllocateRanges(ctx, len(parts))
+	if err != nil {
+		return err
+	}
+	for i, part := range parts {
+		d := r.filling(SoleVoter(first+ids.RangeID(i), part.span, part.home).Descriptor, listed)
 		req := &request{Step: stepCreate, Ballot: r.ballot, Targets: []target{{Rebuilt: d}}, Seen: r.seen}
 		req.Seen.Floor = ids.Revision(r.report.Compacted)
 		// Report the range first, because a call that fails may have created the range. The retry would then find no
 		// gap, and the leases would not be reconciled.
-		earlier := func(o *pontoonpb.RecoveredRange) bool { return o.Empty && bytes.Equal(o.Range.Start, gap.Start) }
-		r.report.Ranges = append(slices.DeleteFunc(r.report.Ranges, earlier), describeGap(d.ID, gap))
-		if _, err := r.s.call(ctx, home, req); err != nil {
-			return r.stepError(stepCreate, map[ids.NodeID]error{home: err})
+		earlier := func(o *pontoonpb.RecoveredRange) bool { return o.Empty && bytes.Equal(o.Range.Start, part.span.Start) }
+		r.report.Ranges = append(slices.DeleteFunc(r.report.Ranges, earlier), describeGap(d.ID, part.span))
+		if _, err := r.s.call(ctx, part.home, req); err != nil {
+			return r.stepError(stepCreate, map[ids.NodeID]error{part.home: err})
 		}
 		if err := client.UpdateRange(ctx, d); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// emptyRange is a part of a gap, with the node that gets its first replica.
+type emptyRange struct {
+	span ids.Span
+	home ids.NodeID
+}
+
+// placeGaps divides the gaps where strict placement rules require it, and picks nodes that those rules allow.
+func (r *run) placeGaps(ctx context.Context) (parts []emptyRange, _ error) {
+	settings, err := r.s.cfg.Client.CurrentSettings(ctx)
+	if err != nil {
+		return nil, err
+	}
+	nodes, err := r.s.cfg.Client.CurrentNodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	nodes = slices.DeleteFunc(nodes, func(n placement.NodeInfo) bool { return !r.up(n.ID) })
+	rules := rule.FromSettings(settings)
+	for _, gap := range r.Gaps {
+		if rules.Binding(&ids.Descriptor{Span: gap}) == nil {
+			parts = append(parts, emptyRange{gap, r.Placement.Survivor.Node})
+			continue
+		}
+		bounds, ofPart := rules.Within(gap)
+		bounds = slices.Concat([][]byte{gap.Start}, bounds, [][]byte{gap.End})
+		for i, effective := range ofPart {
+			span := ids.Span{Start: bounds[i], End: bounds[i+1]}
+			eligible := slices.IndexFunc(nodes, func(n placement.NodeInfo) bool { return !effective.Excludes(n.Labels) })
+			if eligible < 0 {
+				return nil, refuse("failed to recreate %s: the placement rule for %v excludes all surviving nodes. Add or label a node "+
+					"that it allows, or give the rule a fallback. Then run the command again to finish the recovery",
+					keynames.Between(span.Start, span.End), effective)
+			}
+			parts = append(parts, emptyRange{span, nodes[eligible].ID})
+		}
+	}
+	return parts, nil
 }
 
 // correctEmpty gives the reported empty ranges the IDs that the survey found. The report has the ID of the last

@@ -57,9 +57,13 @@ func (v *survey) mayBeForked(g *Range) bool {
 // atRisk returns the ranges of user keys whose survivors may lack committed entries, and that no earlier run has cleared.
 func (r *run) atRisk() []*Range {
 	return slices.DeleteFunc(r.targets(), func(g *Range) bool {
-		hasEverything := g.SawAllCommits(r.votes) && g.Discarded == nil && !r.mayBeForked(g)
-		return !isUser(g) || hasEverything || r.isCleared(g)
+		return !isUser(g) || r.hasEverything(g) || r.isCleared(g)
 	})
+}
+
+// hasEverything reports whether a range's survivor has all committed entries.
+func (v *survey) hasEverything(g *Range) bool {
+	return g.SawAllCommits(v.votes) && g.Discarded == nil && !v.mayBeForked(g)
 }
 
 // prepareWhole is prepare with checkWhole. It starts over if the check fails without a result, as it does when a healthy
@@ -186,14 +190,18 @@ func (r *run) collectEvidence(ctx context.Context, atRisk []*Range) (*evidence, 
 	return all, r.stepError(stepEvidence, errs)
 }
 
-func (r *run) refusePartial(format string, args ...any) error {
-	state := "Nothing was changed. If a lost node can still be started, start it. Otherwise pass"
+// wayForward begins the sentence of a refusal that names a flag.
+func (r *run) wayForward() string {
 	if r.ballot != 0 || r.unfinished {
-		state = "The lost nodes are already removed, so the recovery has to go on: pass"
+		return "The lost nodes are already removed, so the recovery has to go on: pass"
 	}
+	return "Nothing was changed. If a lost node can still be started, start it. Otherwise pass"
+}
+
+func (r *run) refusePartial(format string, args ...any) error {
 	return refuse("the recovery could leave a transaction partly applied: %s. %s --allow-partial-txns to accept that "+
 		"(add --dry-run to see the plan), or stop all nodes and run pontoon salvage --rewind, which keeps transactions whole, "+
-		"but drops the later writes of the healthy ranges too", fmt.Sprintf(format, args...), state)
+		"but drops the later writes of the healthy ranges too", fmt.Sprintf(format, args...), r.wayForward())
 }
 
 // recheckWhole repeats the check after the fence, because logs could still grow before it. It then has all nodes store

@@ -34,8 +34,11 @@ type RecoveryRequest struct {
 	AcceptInDoubt []string `protobuf:"bytes,3,rep,name=accept_in_doubt,json=acceptInDoubt,proto3" json:"accept_in_doubt,omitempty"`
 	// Accept transactions that are left partly applied. Without it, that risk makes both calls fail. recreate_empty implies it.
 	AllowPartialTxns bool `protobuf:"varint,4,opt,name=allow_partial_txns,json=allowPartialTxns,proto3" json:"allow_partial_txns,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Delete the older keys of tenants that started with keys after a survivor fell behind, since these may be a deleted
+	// tenant's. Without it, such a tenant makes both calls fail.
+	DropInheritedKeys bool `protobuf:"varint,5,opt,name=drop_inherited_keys,json=dropInheritedKeys,proto3" json:"drop_inherited_keys,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *RecoveryRequest) Reset() {
@@ -96,6 +99,13 @@ func (x *RecoveryRequest) GetAllowPartialTxns() bool {
 	return false
 }
 
+func (x *RecoveryRequest) GetDropInheritedKeys() bool {
+	if x != nil {
+		return x.DropInheritedKeys
+	}
+	return false
+}
+
 type RecoveryReport struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Lost         []*RecoveryNode        `protobuf:"bytes,1,rep,name=lost,proto3" json:"lost,omitempty"`
@@ -108,7 +118,8 @@ type RecoveryReport struct {
 	InDoubt        []*BatchInDoubt `protobuf:"bytes,7,rep,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
 	// The lost nodes that have refused the data directory of a surviving node, or whose own was refused.
 	Diverged      []*RecoveryNode `protobuf:"bytes,8,rep,name=diverged,proto3" json:"diverged,omitempty"`
-	ChecksTxns    bool            `protobuf:"varint,9,opt,name=checks_txns,json=checksTxns,proto3" json:"checks_txns,omitempty"` // false in 0.8.0, which behaves as if allow_partial_txns were set
+	ChecksTxns    bool            `protobuf:"varint,9,opt,name=checks_txns,json=checksTxns,proto3" json:"checks_txns,omitempty"`           // false in 0.8.0, which checks neither transactions nor tenants
+	InheritedKeys int64           `protobuf:"varint,10,opt,name=inherited_keys,json=inheritedKeys,proto3" json:"inherited_keys,omitempty"` // RangeRecover: keys that were deleted because they predate their tenant
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -204,6 +215,13 @@ func (x *RecoveryReport) GetChecksTxns() bool {
 		return x.ChecksTxns
 	}
 	return false
+}
+
+func (x *RecoveryReport) GetInheritedKeys() int64 {
+	if x != nil {
+		return x.InheritedKeys
+	}
+	return 0
 }
 
 // BatchInDoubt is a batch of transactions that holds locks, and whose outcome the placement group may have lost. A rebuild of
@@ -457,12 +475,13 @@ var File_recovery_proto protoreflect.FileDescriptor
 
 const file_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x0erecovery.proto\x12\tpontoonpb\x1a\x0ftransport.proto\x1a\ttxn.proto\"\xa2\x01\n" +
+	"\x0erecovery.proto\x12\tpontoonpb\x1a\x0ftransport.proto\x1a\ttxn.proto\"\xd2\x01\n" +
 	"\x0fRecoveryRequest\x12\x12\n" +
 	"\x04lost\x18\x01 \x03(\x04R\x04lost\x12%\n" +
 	"\x0erecreate_empty\x18\x02 \x01(\bR\rrecreateEmpty\x12&\n" +
 	"\x0faccept_in_doubt\x18\x03 \x03(\tR\racceptInDoubt\x12,\n" +
-	"\x12allow_partial_txns\x18\x04 \x01(\bR\x10allowPartialTxns\"\x89\x03\n" +
+	"\x12allow_partial_txns\x18\x04 \x01(\bR\x10allowPartialTxns\x12.\n" +
+	"\x13drop_inherited_keys\x18\x05 \x01(\bR\x11dropInheritedKeys\"\xb0\x03\n" +
 	"\x0eRecoveryReport\x12+\n" +
 	"\x04lost\x18\x01 \x03(\v2\x17.pontoonpb.RecoveryNodeR\x04lost\x121\n" +
 	"\x06ranges\x18\x02 \x03(\v2\x19.pontoonpb.RecoveredRangeR\x06ranges\x12 \n" +
@@ -473,7 +492,9 @@ const file_recovery_proto_rawDesc = "" +
 	"\bin_doubt\x18\a \x03(\v2\x17.pontoonpb.BatchInDoubtR\ainDoubt\x123\n" +
 	"\bdiverged\x18\b \x03(\v2\x17.pontoonpb.RecoveryNodeR\bdiverged\x12\x1f\n" +
 	"\vchecks_txns\x18\t \x01(\bR\n" +
-	"checksTxns\"~\n" +
+	"checksTxns\x12%\n" +
+	"\x0einherited_keys\x18\n" +
+	" \x01(\x03R\rinheritedKeys\"~\n" +
 	"\fBatchInDoubt\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12&\n" +
 	"\x04keys\x18\x02 \x03(\v2\x12.pontoonpb.KeySpanR\x04keys\x12\x1c\n" +

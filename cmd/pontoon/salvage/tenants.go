@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/cluster/recovery"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -28,22 +29,11 @@ func (c withoutPredecessors) History(
 	return c.Cluster.History(ctx, d, span, floor, at, index, func(ev *kvevent.Event) bool {
 		if !bytes.Equal(key, ev.Key) { // its newest version
 			key = append(key[:0], ev.Key...)
-			empty := ids.Revision(emptyAt(lookup.OfKey(c.tenants, ids.EtcdKey(key))))
+			empty := recovery.EmptyAt(lookup.OfKey(c.tenants, ids.EtcdKey(key)))
 			drop = !ev.Tombstone && ev.Rev < empty && empty <= at // a resumed read may begin below the deletion
 		}
 		return drop || fn(ev)
 	})
-}
-
-// emptyAt returns the last revision at which a tenant's prefix is known to have had no keys, or 0.
-func emptyAt(t *pontoonpb.AuthTenant) int64 {
-	switch {
-	case t.GetStartsEmpty():
-		return t.Start
-	case t.GetName() != "" && !t.RevivedWithKeys: // tenant create requires an empty prefix
-		return t.Created
-	}
-	return 0
 }
 
 // warnOfLaterTenants names the tenants that a rewind omits.

@@ -13,8 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
-	"github.com/pontoon-kv/pontoon/internal/tenancy"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -31,7 +29,7 @@ const recoverTimeout = 30 * time.Minute
 const planTimeout = time.Minute
 
 var errUnchecked = errors.New("nothing was changed: this node runs a release that cannot check whether the recovery leaves " +
-	"transactions partly applied; upgrade the surviving nodes and retry, or pass --allow-partial-txns to accept that")
+	"transactions partly applied, or gives a deleted tenant's keys to its successor; upgrade the surviving nodes and retry")
 
 func newRangeRecoverCommand() *cobra.Command {
 	var o cli.ChangeOptions
@@ -58,9 +56,8 @@ If the command is interrupted, run it again.`,
 				if c, ok := conn.(cli.PatientConn); ok {
 					conn = cli.PatientConn{ClientConnInterface: c.ClientConnInterface, Timeout: max(o.Timeout, recoverTimeout)}
 				}
-				tenants := func() ([]*pontoonpb.AuthTenant, error) { return lookup.Records(ctx, a.GRPC) }
 				status := func() (*pontoonpb.OverviewResponse, error) { return a.Overview(ctx, &pontoonpb.OverviewRequest{}) }
-				return recoverRanges(ctx, &o, cmd, pontoonpb.NewRecoveryClient(conn), req, tenants, status)
+				return recoverRanges(ctx, &o, cmd, pontoonpb.NewRecoveryClient(conn), req, status)
 			})
 		},
 	}
@@ -69,12 +66,14 @@ If the command is interrupted, run it again.`,
 		"replace ranges that have no surviving replica with empty ones; their keys are lost permanently (implies --allow-partial-txns)")
 	cmd.Flags().BoolVar(&req.AllowPartialTxns, "allow-partial-txns", false,
 		"recover even if transactions, deletes or lease revocations across ranges may be left partly applied")
+	cmd.Flags().BoolVar(&req.DropInheritedKeys, "drop-inherited-keys", false,
+		"delete keys that predate their tenant if a stale replica cannot tell them from a deleted tenant's")
 	return cmd
 }
 
 func recoverRanges(
 	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, c pontoonpb.RecoveryClient, req *pontoonpb.RecoveryRequest,
-	tenants func() ([]*pontoonpb.AuthTenant, error), status func() (*pontoonpb.OverviewResponse, error),
+	status func() (*pontoonpb.OverviewResponse, error),
 ) error {
 	out := cmd.OutOrStdout()
 	planning, cancel := context.WithTimeout(ctx, max(o.Timeout, planTimeout))
@@ -88,30 +87,23 @@ func recoverRanges(
 		printLackOfSpace(out, status)
 		return nil
 	}
-	allowsPartial := req.AllowPartialTxns || req.RecreateEmpty
-	if !plan.ChecksTxns && !allowsPartial {
+	if !plan.ChecksTxns {
 		return errUnchecked
 	}
 	if err := printRecoveryPlan(out, plan); err != nil {
 		return err
 	}
-	if allowsPartial {
+	if req.AllowPartialTxns || req.RecreateEmpty {
 		fmt.Fprintln(out, "Transactions across ranges may be left partly applied.")
 	}
-	isPlacement := func(r *pontoonpb.RecoveredRange) bool { return r.Range.GetId() == uint64(ids.PlacementRange) }
-	if !slices.ContainsFunc(plan.Ranges, isPlacement) { // listing the tenants needs its quorum
-		warnOfPredecessors(out, plan.Ranges, tenants)
+	if req.DropInheritedKeys {
+		fmt.Fprintln(out, "Tenants that started after a survivor fell behind lose the keys of that range that predate them.")
 	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
 	for _, n := range plan.Lost {
 		req.Lost = append(req.Lost, n.Id)
-	}
-	if !plan.ChecksTxns { // such a node wants consent to each batch instead
-		for _, b := range plan.InDoubt {
-			req.AcceptInDoubt = append(req.AcceptInDoubt, b.Id)
-		}
 	}
 	done, err := c.RangeRecover(ctx, req)
 	if err != nil {
@@ -122,9 +114,11 @@ func recoverRanges(
 		return err
 	}
 	fmt.Fprint(out, indoubt.Warning(done.InDoubt))
-	warnOfPredecessors(out, done.Ranges, tenants)
 	if done.Compacted > 0 {
 		fmt.Fprintf(out, "History is compacted at revision %d.\n", done.Compacted)
+	}
+	if done.InheritedKeys > 0 {
+		fmt.Fprintf(out, "Deleted %s from before the start of a tenant at the same prefix.\n", humanize.Count(int(done.InheritedKeys), "key"))
 	}
 	if done.OrphanedKeys > 0 {
 		fmt.Fprintf(out, "Deleted %s of leases that no longer exist.\n", humanize.Count(int(done.OrphanedKeys), "key"))
@@ -195,24 +189,6 @@ func printLost(w io.Writer, plan *pontoonpb.RecoveryReport) {
 	fmt.Fprintf(w, "WARNING: a surviving node has another history than %[1]s, so starting %[1]s may not restore quorum.\n"+
 		"The recovery gives up the writes that only the removed nodes have. To keep those writes instead, stop all nodes and run\n"+
 		"pontoon salvage on the directories of that side. Otherwise keep the removed nodes stopped.\n", names(plan.Diverged))
-}
-
-// warnOfPredecessors names the tenants that started after a survivor fell behind. It may lack the deletion of an earlier
-// tenant's keys.
-func warnOfPredecessors(w io.Writer, ranges []*pontoonpb.RecoveredRange, tenants func() ([]*pontoonpb.AuthTenant, error)) {
-	all, err := tenants()
-	if err != nil {
-		fmt.Fprintf(w, "WARNING: failed to list the tenants: %s. Check recent ones for the keys of a deleted tenant.\n", cli.Plain(err))
-	}
-	for _, t := range all {
-		keys := ids.UserSpan(t.Prefix, tenancy.End(t.Prefix))
-		if slices.ContainsFunc(ranges, func(r *pontoonpb.RecoveredRange) bool {
-			return !r.Empty && r.CompleteThrough < t.Start && wire.DescriptorFromProto(r.Range).Span.Overlaps(keys)
-		}) {
-			fmt.Fprintf(w, "WARNING: tenant %s started at revision %d. If its prefix was used before, deleted keys may reappear in it.\n"+
-				"Keep its clients stopped until you have checked its keys with an older mod revision.\n", tenancy.Label(t), t.Start)
-		}
-	}
 }
 
 func printRecovered(w io.Writer, ranges []*pontoonpb.RecoveredRange) error {

@@ -38,9 +38,6 @@ func (f *fakeRecovery) RecoveryPlan(context.Context, *pontoonpb.RecoveryRequest,
 }
 
 func (f *fakeRecovery) RangeRecover(ctx context.Context, r *pontoonpb.RecoveryRequest, _ ...grpc.CallOption) (*pontoonpb.RecoveryReport, error) {
-	if !f.checksTxns && !slices.Contains(r.AcceptInDoubt, "b1") {
-		return nil, errors.New("the batch in doubt was not accepted")
-	}
 	f.fenced = r.Lost
 	return f.RecoveryPlan(ctx, r)
 }
@@ -63,7 +60,7 @@ func TestRecoverNamesLackOfSpace(t *testing.T) {
 	var out strings.Builder
 	cmd := &cobra.Command{}
 	cmd.SetOut(&out)
-	err := recoverRanges(t.Context(), &cli.ChangeOptions{}, cmd, allReachable{}, &pontoonpb.RecoveryRequest{}, nil, status)
+	err := recoverRanges(t.Context(), &cli.ChangeOptions{}, cmd, allReachable{}, &pontoonpb.RecoveryRequest{}, status)
 	if err != nil || !strings.HasSuffix(out.String(), "nothing to recover.\nBut n3 has too little disk space: free 1 GiB.\n") {
 		t.Errorf("%v:\n%s", err, out.String())
 	}
@@ -71,9 +68,6 @@ func TestRecoverNamesLackOfSpace(t *testing.T) {
 
 // TestRecoverAsks: the plan is always printed, and nothing is fenced without consent.
 func TestRecoverAsks(t *testing.T) {
-	tenants := func() ([]*pontoonpb.AuthTenant, error) {
-		return []*pontoonpb.AuthTenant{{Prefix: []byte("/a/"), Start: 62}, {Prefix: []byte("/b/"), Start: 61}}, nil
-	}
 	for _, tc := range []struct {
 		yes, dryRun, fails bool
 		fenced             []uint64
@@ -82,10 +76,7 @@ func TestRecoverAsks(t *testing.T) {
 		cmd, f := &cobra.Command{}, &fakeRecovery{checksTxns: true}
 		cmd.SetOut(&out)
 		cmd.SetIn(strings.NewReader("y\n")) // not a terminal
-		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: tc.yes, DryRun: tc.dryRun}, cmd, f, &pontoonpb.RecoveryRequest{}, tenants, nil)
-		if strings.Contains(out.String(), "tenant /b/") {
-			t.Errorf("%+v: a warning names a tenant that is older than the survivor's data", tc)
-		}
+		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: tc.yes, DryRun: tc.dryRun}, cmd, f, &pontoonpb.RecoveryRequest{}, nil)
 		if (err != nil) != tc.fails || !slices.Equal(f.fenced, tc.fenced) {
 			t.Errorf("%+v: fenced %v, error %v", tc, f.fenced, err)
 		}
@@ -94,7 +85,7 @@ func TestRecoverAsks(t *testing.T) {
 		}
 		for _, want := range []string{
 			"1 of 3", "writes after revision 61", "removed permanently: n6, n7", "may be lost", "everything", "splits in two",
-			`"/b/" to "/c/"`, "b1 has no known outcome", "tenant /a/ started at revision 62",
+			`"/b/" to "/c/"`, "b1 has no known outcome",
 		} {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("%+v: no %q in:\n%s", tc, want, out.String())
@@ -103,16 +94,14 @@ func TestRecoverAsks(t *testing.T) {
 	}
 }
 
-// TestRecoverThroughEarlierRelease: such a node checks no transactions, and --yes does not accept that.
+// TestRecoverThroughEarlierRelease: such a node checks neither transactions nor tenants, and no flag accepts a leak.
 func TestRecoverThroughEarlierRelease(t *testing.T) {
-	tenants := func() ([]*pontoonpb.AuthTenant, error) { return nil, nil }
 	for _, req := range []*pontoonpb.RecoveryRequest{{}, {AllowPartialTxns: true}, {RecreateEmpty: true}} {
 		var out strings.Builder
 		cmd, f := &cobra.Command{}, &fakeRecovery{}
 		cmd.SetOut(&out)
-		allowed := req.AllowPartialTxns || req.RecreateEmpty
-		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: true}, cmd, f, req, tenants, nil)
-		if errors.Is(err, errUnchecked) == allowed || (f.fenced != nil) != allowed {
+		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: true}, cmd, f, req, nil)
+		if !errors.Is(err, errUnchecked) || f.fenced != nil {
 			t.Errorf("%v: fenced %v, error %v", req, f.fenced, err)
 		}
 	}
