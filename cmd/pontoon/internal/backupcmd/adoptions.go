@@ -10,8 +10,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive"
-	"github.com/pontoon-kv/pontoon/backup/archive/putback"
 	"github.com/pontoon-kv/pontoon/cluster/adopt"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -42,7 +42,7 @@ func checkExportedAdoptions(ctx context.Context, a *archive.Archive, p *archive.
 
 // checkRestoredAdoptions returns an error if a restore in place concerns an adoption that was unfinished at the point, or
 // is now. One of all keys concerns only those whose keys it would change.
-func checkRestoredAdoptions(ctx context.Context, c *cli.Conn, a *archive.Archive, p *archive.Point, prefix string, changes *putback.Changes) error {
+func checkRestoredAdoptions(ctx context.Context, c *cli.Conn, a *archive.Archive, p *archive.Point, prefix string, changes *bulk.Changes) error {
 	concerned := func(adoptions map[string][]gate.Span) (name string, _ error) {
 		if prefix != "" || len(adoptions) == 0 {
 			return overlapping(adoptions, prefix), nil

@@ -14,8 +14,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive"
-	"github.com/pontoon-kv/pontoon/backup/archive/putback"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
@@ -178,7 +178,7 @@ func (o *restoreOptions) putBack(
 		return errors.New("--delete would delete keys that this incomplete backup lacks: remove the flag, or choose a " +
 			"prefix that excludes them")
 	}
-	changes, err := putback.Compare(ctx, c.KV, a, p, span)
+	changes, err := bulk.Compare(ctx, c.KV, a, p, span)
 	if err != nil {
 		return err
 	}
@@ -218,10 +218,10 @@ func (o *restoreOptions) putBack(
 	return explainNoSpace(ctx, c, span, o.apply(ctx, cmd, kv, changes, todo))
 }
 
-func (o *restoreOptions) apply(ctx context.Context, cmd *cobra.Command, kv pb.KVClient, changes *putback.Changes, todo int64) error {
+func (o *restoreOptions) apply(ctx context.Context, cmd *cobra.Command, kv pb.KVClient, changes *bulk.Changes, todo int64) error {
 	out := cmd.OutOrStdout()
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
-	done, err := changes.Apply(ctx, kv, o.deletions, func(d putback.Applied) {
+	done, err := changes.Apply(ctx, kv, o.deletions, func(d bulk.Applied) {
 		n := d.Done + d.Changed
 		text := fmt.Sprintf("%d of %d keys", n, todo)
 		bar.Tell(cli.Stage{Share: float64(n) / float64(todo), Text: text, Done: n == todo})
@@ -264,7 +264,7 @@ func explainNoSpace(ctx context.Context, c *cli.Conn, span ids.Span, err error) 
 		rpctypes.ErrNoSpace, strings.Join(full, " and of "))
 }
 
-func changesText(c *putback.Counts, deletions bool) string {
+func changesText(c *bulk.Counts, deletions bool) string {
 	text := fmt.Sprintf("%s to create, %d to restore, %d to delete",
 		humanize.Count(int(c.Create), "key"), c.Set, c.Delete)
 	if c.Delete > 0 && !deletions {

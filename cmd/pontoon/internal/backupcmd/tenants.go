@@ -12,8 +12,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive"
-	"github.com/pontoon-kv/pontoon/backup/archive/putback"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile/saved"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
@@ -124,7 +124,7 @@ type tenantChanges struct {
 // checkTenants returns the tenants that a restore in place changes, and a client that writes to no others. Without --force, it
 // rejects an ambiguous prefix, and keys that may belong to a tenant's predecessor.
 func (o *restoreOptions) checkTenants(
-	ctx context.Context, c *cli.Conn, a *archive.Archive, p *archive.Point, changes *putback.Changes,
+	ctx context.Context, c *cli.Conn, a *archive.Archive, p *archive.Point, changes *bulk.Changes,
 ) (changed []tenantChanges, _ *boundKV, _ error) {
 	then, thenErr := tenantsAt(ctx, a, p) // only tenants need the users file to be intact
 	now, err := lookup.All(ctx, c.GRPC)
@@ -215,7 +215,7 @@ func probe(ctx context.Context, kv pb.KVClient, tenants []*pontoonpb.AuthTenant,
 
 // countByTenant counts the changes of each tenant, and returns the first key that changes outside them. The tenants must
 // be sorted by prefix.
-func countByTenant(changes *putback.Changes, tenants []*pontoonpb.AuthTenant, deletions bool) (_ []tenantChanges, outside []byte, _ error) {
+func countByTenant(changes *bulk.Changes, tenants []*pontoonpb.AuthTenant, deletions bool) (_ []tenantChanges, outside []byte, _ error) {
 	counts, i := make([]tenantChanges, len(tenants)), 0
 	err := changes.Each(func(key []byte, deletion bool) {
 		for i+1 < len(tenants) && bytes.Compare(tenants[i+1].Prefix, key) <= 0 {

@@ -1,8 +1,8 @@
-// Package putback restores keys of a backup into a running cluster. Compare finds the differences, and
+// Package bulk restores keys of a backup into a running cluster. Compare finds the differences, and
 // Changes.Apply makes them, except where a key was changed in between.
 //
 // This writes new revisions. Clients see changes like those of any other client.
-package putback
+package bulk
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-package putback
+package bulk
 
 import (
 	"context"
