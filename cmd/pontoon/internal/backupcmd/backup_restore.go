@@ -1,14 +1,14 @@
 package backupcmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -18,15 +18,15 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -79,7 +79,11 @@ users or roles.`,
 				return o.writeFile(cmd, a)
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, c *cli.Conn) error {
-				return o.putBack(ctx, cmd, a, c)
+				err := o.putBack(ctx, cmd, a, c)
+				if errors.Is(err, binding.ErrChanged) {
+					return errTenantsChanged
+				}
+				return err
 			})
 		},
 	}
@@ -178,7 +182,8 @@ func (o *restoreOptions) putBack(
 		return errors.New("--delete would delete keys that this incomplete backup lacks: remove the flag, or choose a " +
 			"prefix that excludes them")
 	}
-	changes, err := bulk.Compare(ctx, c.KV, a, p, span)
+	keys := bulk.Prefix([]byte(o.scope.Prefix))
+	changes, err := o.compare(ctx, cmd, c.KV, keys, backupSource(ctx, a, p, span))
 	if err != nil {
 		return err
 	}
@@ -191,90 +196,82 @@ func (o *restoreOptions) putBack(
 		return err
 	}
 	out := cmd.OutOrStdout()
-	fmt.Fprintln(out, changesText(&changes.Counts, o.deletions))
-	for _, line := range changes.First {
-		fmt.Fprintln(out, "  "+line)
-	}
-	todo := changes.Create + changes.Set
-	all := todo + changes.Delete
-	if more := all - int64(len(changes.First)); more > 0 {
-		fmt.Fprintf(out, "  and %d more\n", more)
-	}
-	fmt.Fprint(out, tenantsText(tenants))
-	if o.deletions {
-		todo = all
-	}
-	if todo == 0 {
+	printChanges(out, changes)
+	fmt.Fprint(out, bulk.TenantsText(tenants))
+	if changes.Total() == 0 {
+		printSkipped(out, changes.Newer)
 		return nil
 	}
 	if o.DryRun {
-		if err := changes.Check(ctx, kv, o.deletions, slices.Collect(maps.Values(fullQuotas(ctx, c, span)))); err != nil {
-			return explainNoSpace(ctx, c, span, err)
+		if err := changes.Check(ctx, kv, bulk.FindFullQuotas(ctx, c, keys)); err != nil {
+			return bulk.ExplainNoSpace(ctx, c, keys, err)
 		}
 	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
-	return explainNoSpace(ctx, c, span, o.apply(ctx, cmd, kv, changes, todo))
+	applied, err := changes.ApplyWithProgress(ctx, kv, 0, cmd.ErrOrStderr())
+	fmt.Fprintf(out, "%s restored.\n", humanize.Count(int(applied.Done()), "key"))
+	printSkipped(out, changes.Newer+applied.Changed)
+	return bulk.ExplainNoSpace(ctx, c, keys, err)
 }
 
-func (o *restoreOptions) apply(ctx context.Context, cmd *cobra.Command, kv pb.KVClient, changes *bulk.Changes, todo int64) error {
-	out := cmd.OutOrStdout()
-	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
-	done, err := changes.Apply(ctx, kv, o.deletions, func(d bulk.Applied) {
-		n := d.Done + d.Changed
-		text := fmt.Sprintf("%d of %d keys", n, todo)
-		bar.Tell(cli.Stage{Share: float64(n) / float64(todo), Text: text, Done: n == todo})
-	})
-	bar.End()
-	fmt.Fprintf(out, "%s restored.\n", humanize.Count(int(done.Done), "key"))
-	if done.Changed > 0 {
-		fmt.Fprintf(out, "%s skipped because of concurrent changes: run the command again to review them.\n",
-			humanize.Count(int(done.Changed), "key"))
+// backupSource returns the keys of a span at a point.
+func backupSource(ctx context.Context, a *archive.Archive, p *archive.Point, span ids.Span) bulk.Source {
+	return func(fn func(bulk.Entry) error) error {
+		var failed error
+		err := a.History(ctx, p, span, p.Revision, func(ev *kvevent.Event) bool {
+			if ev.Tombstone { // it was deleted at this very revision
+				return true
+			}
+			failed = fn(bulk.Entry{Key: ids.EtcdKey(ev.Key), Value: ev.Value, Leased: ev.Lease != 0})
+			return failed == nil
+		})
+		return cmp.Or(err, failed)
 	}
-	return err
 }
 
-// fullQuotas returns the full quotas that overlap a span, by their descriptions. It finds none without the permission
-// to see quotas.
-func fullQuotas(ctx context.Context, c *cli.Conn, span ids.Span) map[string]quota.Full {
-	full := map[string]quota.Full{}
-	p, _ := c.QueryPlan(ctx, &pontoonpb.PlanQuery{Quotas: true})
-	for _, s := range p.GetQuotas() {
-		q, ok, err := quota.Parse(s.GetQuota(), s.GetLimits())
-		if level := quota.Level(s.GetFull()); ok && err == nil && q.Span().Overlaps(span) && level != quota.HasSpace {
-			full[fmt.Sprintf("%s (%s)", q.String(), cli.LimitsText(&q.Limits))] = quota.Full{Span: q.Span(), Level: level}
-		}
+// compare finds the changes that restore a span.
+func (o *restoreOptions) compare(
+	ctx context.Context, cmd *cobra.Command, kv pb.KVClient, span bulk.Span, source bulk.Source,
+) (*bulk.Changes, error) {
+	base, err := bulk.CurrentRevision(ctx, kv, span)
+	if err != nil {
+		return nil, err
 	}
-	return full
+	counter := bulk.NewCounter(cmd.ErrOrStderr(), "compared")
+	defer counter.End()
+	opt := bulk.Options{Span: span, Base: base, Overwrite: true, Extra: bulk.CountExtra, Progress: counter.Tell}
+	if o.deletions {
+		opt.Extra = bulk.DeleteExtra
+	}
+	return bulk.Compare(ctx, kv, source, opt)
 }
 
-// explainNoSpace adds the cause to a restore's error if it is etcd's NOSPACE error, which both an exhausted quota and a
-// full disk return.
-func explainNoSpace(ctx context.Context, c *cli.Conn, span ids.Span, err error) error {
-	if !errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) {
-		return err
-	}
-	full := slices.Sorted(maps.Keys(fullQuotas(ctx, c, span)))
-	if len(full) == 0 {
-		return fmt.Errorf("%w: a quota or a node's disk is full; see pontoon quota list and pontoon cluster status",
-			rpctypes.ErrNoSpace)
-	}
-	return fmt.Errorf("%w: the quota of %s is full; raise it with pontoon tenant set or pontoon quota set, and run this command again",
-		rpctypes.ErrNoSpace, strings.Join(full, " and of "))
-}
-
-func changesText(c *bulk.Counts, deletions bool) string {
+func printChanges(out io.Writer, c *bulk.Changes) {
 	text := fmt.Sprintf("%s to create, %d to restore, %d to delete",
-		humanize.Count(int(c.Create), "key"), c.Set, c.Delete)
-	if c.Delete > 0 && !deletions {
+		humanize.Count(int(c.Create), "key"), c.Replace, c.Delete+c.Extra)
+	if c.Extra > 0 {
 		text += " (only with --delete)"
 	}
 	text += fmt.Sprintf(", %d unchanged", c.Same)
-	if c.Leased > 0 {
-		text += fmt.Sprintf(", %d skipped (leased)", c.Leased)
+	if c.Skipped > 0 {
+		text += fmt.Sprintf(", %d skipped (leased)", c.Skipped)
 	}
-	return text
+	fmt.Fprintln(out, text)
+	for _, example := range c.First {
+		fmt.Fprintf(out, "  %s %s\n", example.Verb, bulk.ShortKey(example.Key))
+	}
+	if more := c.Total() - int64(len(c.First)); more > 0 {
+		fmt.Fprintf(out, "  and %d more\n", more)
+	}
+}
+
+func printSkipped(out io.Writer, conflicts int64) {
+	if conflicts > 0 {
+		fmt.Fprintf(out, "%s skipped because of concurrent changes: run the command again to review them.\n",
+			humanize.Count(int(conflicts), "key"))
+	}
 }
 
 // past opens a backup service that reads an archive at a point in time. Its temporary files go to a new directory in

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive"
@@ -18,13 +17,11 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
-	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -113,19 +110,11 @@ func errPredates(p *archive.Point, t *pontoonpb.AuthTenant) error {
 		"choose a later point in time or another prefix, or pass --force", p.Revision, tenancy.Label(t))
 }
 
-// tenantChanges is what a restore in place does to one tenant.
-type tenantChanges struct {
-	tenant          *pontoonpb.AuthTenant
-	key             []byte // the first that differs
-	puts, deletions int
-	predates        bool // the keys may be a predecessor's
-}
-
 // checkTenants returns the tenants that a restore in place changes, and a client that writes to no others. Without --force, it
 // rejects an ambiguous prefix, and keys that may belong to a tenant's predecessor.
 func (o *restoreOptions) checkTenants(
 	ctx context.Context, c *cli.Conn, a *archive.Archive, p *archive.Point, changes *bulk.Changes,
-) (changed []tenantChanges, _ *boundKV, _ error) {
+) (changed []bulk.TenantChanges, _ *bulk.BoundKV, _ error) {
 	then, thenErr := tenantsAt(ctx, a, p) // only tenants need the users file to be intact
 	now, err := lookup.All(ctx, c.GRPC)
 	denied := status.Code(err) == codes.PermissionDenied
@@ -140,24 +129,21 @@ func (o *restoreOptions) checkTenants(
 		return nil, nil, err
 	}
 	slices.SortFunc(now, func(x, y *pontoonpb.AuthTenant) int { return bytes.Compare(x.Prefix, y.Prefix) })
-	counts, outside, err := countByTenant(changes, now, o.deletions)
+	counts, outside, err := changes.ByTenant(now)
 	if err != nil {
 		return nil, nil, err
 	}
-	kv := &boundKV{KVClient: c.KV, other: binding.Nobody}
+	kv := &bulk.BoundKV{KVClient: c.KV, Other: binding.Nobody}
 	if denied && o.force {
-		kv.other = binding.Anyone // this user cannot identify the tenants that are newer than the last backup
-	} else if denied && outside != nil && errors.Is(probe(ctx, c.KV, nil, binding.Nobody, outside), errTenantsChanged) {
-		return nil, nil, errTenantsChanged
+		kv.Other = binding.Anyone // this user cannot identify the tenants that are newer than the last backup
+	} else if denied && outside != nil && errors.Is(probe(ctx, c.KV, nil, binding.Nobody, outside), binding.ErrChanged) {
+		return nil, nil, binding.ErrChanged
 	}
-	for i, t := range now {
-		n := counts[i]
-		if n.tenant = t; n.puts+n.deletions == 0 {
-			continue
-		}
+	for _, n := range counts {
+		t := n.Tenant
 		if denied || t.Deleting {
-			switch exists, err := probeTenant(ctx, c.KV, t, n.key); {
-			case errors.Is(err, errTenantsChanged) && kv.other == binding.Anyone:
+			switch exists, err := probeTenant(ctx, c.KV, t, n.Key); {
+			case errors.Is(err, binding.ErrChanged) && kv.Other == binding.Anyone:
 				changed = append(changed, n)
 				continue
 			case err != nil:
@@ -166,89 +152,35 @@ func (o *restoreOptions) checkTenants(
 				continue
 			}
 		}
-		if n.predates = predates(p, then, t); n.predates && !o.force {
+		if n.Predates = predates(p, then, t); n.Predates && !o.force {
 			if thenErr != nil {
 				return nil, nil, fmt.Errorf("failed to check that the keys belong to tenant %s: %w; --force skips the check", tenancy.Label(t), thenErr)
 			}
 			return nil, nil, errPredates(p, t)
 		}
-		changed, kv.tenants = append(changed, n), append(kv.tenants, t)
+		changed, kv.Tenants = append(changed, n), append(kv.Tenants, t)
 	}
 	return changed, kv, nil
 }
 
-// boundKV sends transactions that fail unless their keys still belong to the given tenants.
-type boundKV struct {
-	pb.KVClient
-	tenants []*pontoonpb.AuthTenant // sorted by prefix
-	other   binding.Owner           // of the remaining keys
-}
-
-// Txn implements pb.KVClient.
-func (kv *boundKV) Txn(ctx context.Context, txn *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-	resp, err := kv.KVClient.Txn(binding.Bind(ctx, txn, kv.tenants, kv.other), txn, opts...)
-	if errors.Is(err, binding.ErrChanged) {
-		return nil, errTenantsChanged
-	}
-	return resp, err
-}
-
+// errTenantsChanged is binding.ErrChanged with the remedy for a restore.
 var errTenantsChanged = errors.New("a tenant of these keys was created, deleted or replaced since the preview or the last backup: " +
 	"check pontoon tenant list, and run the command again with the root role or after a new backup")
 
 // probeTenant reports whether a key still belongs to t, rather than to no tenant. It fails if neither is true.
 func probeTenant(ctx context.Context, kv pb.KVClient, t *pontoonpb.AuthTenant, key []byte) (exists bool, _ error) {
-	if err := probe(ctx, kv, []*pontoonpb.AuthTenant{t}, binding.Nobody, key); !errors.Is(err, errTenantsChanged) {
+	if err := probe(ctx, kv, []*pontoonpb.AuthTenant{t}, binding.Nobody, key); !errors.Is(err, binding.ErrChanged) {
 		return true, err
 	}
 	return false, probe(ctx, kv, nil, binding.Nobody, key)
 }
 
-// probe returns errTenantsChanged unless a key has the expected owner.
+// probe returns binding.ErrChanged unless a key has the expected owner.
 func probe(ctx context.Context, kv pb.KVClient, tenants []*pontoonpb.AuthTenant, other binding.Owner, key []byte) error {
-	_, err := (&boundKV{kv, tenants, other}).Txn(ctx, &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}})
+	bound := &bulk.BoundKV{KVClient: kv, Tenants: tenants, Other: other}
+	_, err := bound.Txn(ctx, &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}})
 	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
 		return nil // each write is checked anyway
 	}
 	return err
-}
-
-// countByTenant counts the changes of each tenant, and returns the first key that changes outside them. The tenants must
-// be sorted by prefix.
-func countByTenant(changes *bulk.Changes, tenants []*pontoonpb.AuthTenant, deletions bool) (_ []tenantChanges, outside []byte, _ error) {
-	counts, i := make([]tenantChanges, len(tenants)), 0
-	err := changes.Each(func(key []byte, deletion bool) {
-		for i+1 < len(tenants) && bytes.Compare(tenants[i+1].Prefix, key) <= 0 {
-			i++
-		}
-		switch {
-		case deletion && !deletions:
-			return
-		case len(tenants) == 0 || !bytes.HasPrefix(key, tenants[i].Prefix):
-			if outside == nil {
-				outside = bytes.Clone(key)
-			}
-			return
-		case deletion:
-			counts[i].deletions++
-		default:
-			counts[i].puts++
-		}
-		if counts[i].key == nil {
-			counts[i].key = bytes.Clone(key)
-		}
-	})
-	return counts, outside, err
-}
-
-// tenantsText is the part of a preview that concerns tenants.
-func tenantsText(changed []tenantChanges) string {
-	var b strings.Builder
-	for _, t := range changed {
-		fmt.Fprintf(&b, "Tenant %s: %s to write, %d to delete\n", tenancy.Label(t.tenant), humanize.Count(t.puts, "key"), t.deletions)
-		if t.predates {
-			fmt.Fprintf(&b, "warning: these keys predate tenant %s, and may be a predecessor's\n", tenancy.Label(t.tenant))
-		}
-	}
-	return b.String()
 }

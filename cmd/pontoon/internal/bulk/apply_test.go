@@ -4,103 +4,182 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"maps"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
-// store takes transactions. It refuses those with more than max operations, and those with a key in changed.
-type store struct {
-	pb.KVClient
-	max     int
-	changed string
-	done    []string
+func numbered(keys int, value string) map[string]string {
+	values := map[string]string{}
+	for i := range keys {
+		values[fmt.Sprintf("%04d", i)] = value
+	}
+	return values
 }
 
-func (s *store) Txn(_ context.Context, r *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
-	if len(r.Success) > s.max {
-		return nil, rpctypes.ErrGRPCTooManyOps
+func storeOf(values map[string]string) *store {
+	s := newStore()
+	for key, value := range values {
+		s.put(key, value, 0)
 	}
-	if len(r.Success) != len(r.Compare) {
-		return nil, fmt.Errorf("%d changes with %d guards", len(r.Success), len(r.Compare))
-	}
-	for _, c := range r.Compare {
-		if string(c.Key) == s.changed {
-			return &pb.TxnResponse{}, nil
-		}
-	}
-	for _, op := range r.Success {
-		if d := op.GetRequestDeleteRange(); d != nil {
-			s.done = append(s.done, "-"+string(d.Key))
-		} else {
-			s.done = append(s.done, string(op.GetRequestPut().Key))
-		}
-	}
-	return &pb.TxnResponse{Succeeded: true}, nil
+	return s
 }
 
-// TestApply: a key that was changed meanwhile is left alone, and only that one. Servers may take smaller
-// transactions than usual.
-func TestApply(t *testing.T) {
-	for _, deletions := range []bool{false, true} {
-		var c Changes
-		if err := c.spool.open(); err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-		var want []string
-		for i := range 300 {
-			ch := change{key: fmt.Appendf(nil, "%03d", i), guard: int64(i), del: i%10 == 0}
-			if !ch.del {
-				ch.value = []byte(strings.Repeat("x", i*100))
-			}
-			if err := c.add(ch, "change"); err != nil {
-				t.Fatal(err)
-			}
-			switch {
-			case i == 123:
-			case !ch.del:
-				want = append(want, string(ch.key))
-			case deletions:
-				want = append(want, "-"+string(ch.key))
-			}
-		}
-		if err := c.spool.flush(); err != nil {
-			t.Fatal(err)
-		}
-		s := &store{max: 50, changed: "123"}
-		done, err := c.Apply(t.Context(), s, deletions, nil)
-		if err != nil || done.Changed != 1 || done.Done != int64(len(want)) || !slices.Equal(s.done, want) {
-			t.Errorf("deletions %v: %+v, %v; %d keys were written, want %d",
-				deletions, done, err, len(s.done), len(want))
-		}
+// TestWritesUnderFaults: whatever is lost, rejected or written meanwhile, the result is the wanted keys with all
+// concurrent puts on top, and each change is counted once.
+func TestWritesUnderFaults(t *testing.T) {
+	for seed := range longtest.Seeds(longtest.Pick[uint64](24, 1000)) {
+		synctest.Test(t, func(t *testing.T) { testWriteUnderFaults(t, seed) })
 	}
 }
 
-// readOnly is a store on which the client may not write.
-type readOnly struct{ pb.KVClient }
+func testWriteUnderFaults(t *testing.T, seed uint64) {
+	r := rand.New(rand.NewPCG(seed, 0))
+	randomKey := func() string { return fmt.Sprintf("%04d", r.IntN(2500)) }
+	s, wanted := newStore(), map[string]string{}
+	removal := seed%2 == 0
+	for range 1500 {
+		s.put(randomKey(), fmt.Sprint(r.IntN(2)), 0)
+		if !removal {
+			wanted[randomKey()] = fmt.Sprint(r.IntN(2))
+		}
+	}
+	base, expected := s.revision, maps.Clone(wanted)
+	faults := []error{rpctypes.ErrGRPCTimeout, rpctypes.ErrGRPCRequestTooManyRequests, status.Error(codes.DeadlineExceeded, "")}
+	sometimes := func(faults ...error) error {
+		if r.IntN(8) == 0 {
+			key := randomKey()
+			s.put(key, "concurrent", 0)
+			expected[key] = "concurrent"
+		}
+		if r.IntN(6) == 0 {
+			return faults[r.IntN(len(faults))]
+		}
+		return nil
+	}
+	opsMax := 20 + r.IntN(200)
+	s.streamFail = func() error { return sometimes(append(faults, rpctypes.ErrGRPCCompacted)...) }
+	s.after = func() error { return sometimes(rpctypes.ErrGRPCTimeoutDueToLeaderFail) }
+	s.before = func(txn *pb.TxnRequest) error {
+		if len(txn.Success) > opsMax {
+			return rpctypes.ErrGRPCTooManyOps
+		}
+		return sometimes(faults...)
+	}
 
-func (readOnly) Txn(context.Context, *pb.TxnRequest, ...grpc.CallOption) (*pb.TxnResponse, error) {
-	return nil, rpctypes.ErrGRPCPermissionDenied
+	opt := Options{Span: Prefix(nil), Base: base, Overwrite: true, Extra: DeleteExtra, Progress: func(int64) {}}
+	c, err := compare(t.Context(), s, sourceOf(wanted), opt, removal)
+	if err != nil {
+		t.Fatalf("seed %d: %v", seed, err)
+	}
+	defer c.Close()
+	applied, err := c.Apply(t.Context(), s, 0, ignoreProgress)
+	if err != nil || applied.Done()+applied.Changed != c.Total() {
+		t.Fatalf("seed %d: %+v of %+v: %v", seed, applied, c.Counts, err)
+	}
+	if !maps.Equal(s.values(), expected) {
+		t.Errorf("seed %d: the store differs from the model", seed)
+	}
 }
 
-func TestCheck(t *testing.T) {
-	var c Changes
-	if err := errors.Join(c.spool.open(), c.add(change{key: []byte("a"), guard: 7}, "set back"),
-		c.add(change{key: []byte("b")}, "create"), c.spool.flush()); err != nil {
+func TestConcurrentPutSurvives(t *testing.T) {
+	s := storeOf(map[string]string{"replace": "old", "delete": "old", "replace too": "old", "delete too": "old"})
+	c := plan(t, s, map[string]string{"create": "new", "create too": "new", "replace": "new", "replace too": "new"}, DeleteExtra)
+	for _, key := range []string{"create", "replace", "delete"} {
+		s.put(key, "theirs", 0)
+	}
+	applied, err := c.Apply(t.Context(), s, 0, ignoreProgress)
+	want := map[string]string{"create": "theirs", "replace": "theirs", "delete": "theirs", "create too": "new", "replace too": "new"}
+	if err != nil || applied.Done() != 3 || applied.Changed != 3 || !maps.Equal(s.values(), want) {
+		t.Errorf("%+v, %v: %v", applied, err, s.values())
+	}
+}
+
+func TestKeysAfterBaseAreConflicts(t *testing.T) {
+	s := storeOf(map[string]string{"old": "1", "old extra": "1"})
+	opt := Options{Span: Prefix(nil), Base: s.revision, Overwrite: true, Extra: DeleteExtra, Progress: func(int64) {}}
+	s.put("new", "1", 0)
+	s.put("new extra", "1", 0)
+	s.put("same", "2", 0)
+	s.put("leased", "1", 7)
+	c, err := Compare(t.Context(), s, sourceOf(map[string]string{"old": "2", "new": "2", "same": "2", "leased": "2"}), opt)
+	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+	if want := (Counts{Replace: 1, Delete: 1, Newer: 2, Same: 1, Skipped: 1}); c.Counts != want {
+		t.Errorf("got %+v, want %+v", c.Counts, want)
+	}
+}
+
+// TestRemovalUsesSpans: only a span with a concurrent put needs a guard for each key.
+func TestRemovalUsesSpans(t *testing.T) {
+	s := storeOf(numbered(3*spanKeysMax, "old"))
+	s.put("0001", "lock", 7)
+	c, err := PlanRemoval(t.Context(), s, Prefix(nil), s.revision, func(int64) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	s.put("1500 and a half", "theirs", 0)
+	applied, err := c.Apply(t.Context(), s, 0, ignoreProgress)
+	if err != nil || applied.Deleted != 3*spanKeysMax || applied.LeasedDeleted != 1 {
+		t.Errorf("%+v, %v", applied, err)
+	}
+	if want := 3 + spanKeysMax/txnOpsMax + 1; s.writes != want {
+		t.Errorf("%d transactions, want %d", s.writes, want)
+	}
+	if !maps.Equal(s.values(), map[string]string{"1500 and a half": "theirs"}) {
+		t.Errorf("left: %v", s.values())
+	}
+}
+
+func TestLostResponseIsNoConflict(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := storeOf(map[string]string{"replace": "old", "delete": "old"})
+		c := plan(t, s, map[string]string{"create": "new", "replace": "new"}, DeleteExtra)
+		s.after = func() error {
+			s.after = nil
+			return rpctypes.ErrGRPCTimeout
+		}
+		if applied, err := c.Apply(t.Context(), s, 0, ignoreProgress); err != nil || applied.Done() != 3 || applied.Changed != 0 {
+			t.Errorf("%+v, %v", applied, err)
+		}
+	})
+}
+
+func TestRejectedKeyIsNamed(t *testing.T) {
+	s, values := newStore(), numbered(100, "v")
+	values["0050"+strings.Repeat("k", 70_000)] = "secret"
+	s.before = func(txn *pb.TxnRequest) error {
+		for _, c := range txn.Compare {
+			if len(c.Key) > 64<<10 {
+				return status.Error(codes.InvalidArgument, "pontoon: key is above --max-key-bytes")
+			}
+		}
+		return nil
+	}
+	applied, err := plan(t, s, values, IgnoreExtra).Apply(t.Context(), s, 0, ignoreProgress)
+	text := fmt.Sprint(err)
+	named := strings.Contains(text, `"0050kkk`) && strings.HasSuffix(text, "key is above --max-key-bytes")
+	if !named || len(text) > 300 || strings.Contains(text, "secret") || applied.Created != 51 {
+		t.Errorf("%+v: %.400s", applied, text)
+	}
+}
+
+func TestCheck(t *testing.T) {
+	s := storeOf(map[string]string{"a": "old"})
+	c := plan(t, s, map[string]string{"a": "new", "b": "new"}, IgnoreExtra)
 	for _, tc := range []struct {
 		prefix string
 		level  quota.Level
@@ -109,98 +188,62 @@ func TestCheck(t *testing.T) {
 		{"a", quota.NoNewKeys, nil}, {"a", quota.NoChanges, rpctypes.ErrGRPCNoSpace},
 		{"b", quota.NoNewKeys, rpctypes.ErrGRPCNoSpace}, {"c", quota.NoChanges, nil},
 	} {
-		full := []quota.Full{{Span: (&quota.Quota{Prefix: tc.prefix}).Span(), Level: tc.level}}
-		if err := c.Check(t.Context(), &store{max: 1, changed: "a"}, false, full); !errors.Is(err, tc.want) {
+		full := FullQuotas{"": {Span: (&quota.Quota{Prefix: tc.prefix}).Span(), Level: tc.level}}
+		if err := c.Check(t.Context(), s, full); !errors.Is(err, tc.want) {
 			t.Errorf("%+v: %v", tc, err)
 		}
 	}
-	if err := c.Check(t.Context(), readOnly{}, false, nil); !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
+	if !maps.Equal(s.values(), map[string]string{"a": "old"}) {
+		t.Errorf("a check has written: %v", s.values())
+	}
+	s.before = func(*pb.TxnRequest) error { return rpctypes.ErrGRPCPermissionDenied }
+	if err := c.Check(t.Context(), s, nil); !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
 		t.Errorf("without the permission to write: %v", err)
 	}
 }
 
-// throttled is a store with a write quota: after a transaction it rejects others until that is paid off.
-type throttled struct {
-	store
-	perWrite time.Duration
-	until    time.Time
-}
-
-func (s *throttled) Txn(ctx context.Context, r *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
-	if time.Now().Before(s.until) {
-		return nil, rpctypes.ErrGRPCRequestTooManyRequests
-	}
-	s.until = time.Now().Add(time.Duration(len(r.Success)) * s.perWrite)
-	return s.store.Txn(ctx, r)
-}
-
+// TestApplyUnderWriteQuota: after a transaction, a quota rejects others until that is paid off.
 func TestApplyUnderWriteQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var c Changes
-		if err := c.spool.open(); err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-		for i := range 600 {
-			if err := c.add(change{key: fmt.Appendf(nil, "%03d", i)}, "create"); err != nil {
-				t.Fatal(err)
+		s := newStore()
+		var until time.Time
+		s.before = func(txn *pb.TxnRequest) error {
+			if time.Now().Before(until) {
+				return rpctypes.ErrGRPCRequestTooManyRequests
 			}
+			until = time.Now().Add(time.Duration(len(txn.Success)) * 100 * time.Millisecond)
+			return nil
 		}
-		if err := c.spool.flush(); err != nil {
-			t.Fatal(err)
-		}
-		s := &throttled{store: store{max: txnOpsMax}, perWrite: time.Second}
-		if done, err := c.Apply(t.Context(), s, false, nil); err != nil || done.Done != 600 || len(s.done) != 600 {
-			t.Errorf("%+v, %v; %d keys were written", done, err, len(s.done))
-		}
-		s.until = time.Now().Add(24 * time.Hour)
-		if _, err := c.Apply(t.Context(), s, false, nil); err == nil || !strings.Contains(err.Error(), "quota") {
-			t.Errorf("throttled permanently: %v", err)
+		applied, err := plan(t, s, numbered(3000, "v"), IgnoreExtra).Apply(t.Context(), s, 0, ignoreProgress)
+		if err != nil || applied.Created != 3000 || len(s.keys) != 3000 {
+			t.Errorf("%+v, %v; %d keys were written", applied, err, len(s.keys))
 		}
 	})
 }
 
-// strained is a store that is often busy, has memory for 20 keys, and compacts after every fourth call.
-type strained struct {
-	pb.KVClient
-	keys  []string
-	calls int64
+func TestPermanentFailuresEnd(t *testing.T) {
+	for failure, want := range map[error]string{
+		rpctypes.ErrGRPCRequestTooManyRequests: "quota", rpctypes.ErrGRPCNoLeader: "no leader", rpctypes.ErrGRPCNoSpace: "space",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newStore()
+			s.before = func(*pb.TxnRequest) error { return failure }
+			_, err := plan(t, s, numbered(1000, "v"), IgnoreExtra).Apply(t.Context(), s, 0, ignoreProgress)
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%v: got %v", failure, err)
+			}
+		})
+	}
 }
 
-func (s *strained) Range(_ context.Context, r *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
-	s.calls++
-	revision := 1 + s.calls/4
-	switch {
-	case s.calls%7 == 0:
-		return nil, rpctypes.ErrGRPCRequestTooManyRequests
-	case r.Revision != 0 && r.Revision < revision:
-		return nil, rpctypes.ErrGRPCCompacted
-	case r.Limit > 20:
-		return nil, status.Error(codes.ResourceExhausted, "too large")
-	}
-	from, _ := slices.BinarySearch(s.keys, string(r.Key))
-	to := min(from+int(r.Limit), len(s.keys))
-	out := &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: revision}, More: to < len(s.keys)}
-	for _, key := range s.keys[from:to] {
-		out.Kvs = append(out.Kvs, &mvccpb.KeyValue{Key: []byte(key)})
-	}
-	return out, nil
-}
-
-func TestPagesOfStrainedCluster(t *testing.T) {
+func TestRateAndInterruption(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &strained{}
-		for i := range 500 {
-			s.keys = append(s.keys, fmt.Sprintf("%03d", i))
-		}
-		live := pages{ctx: t.Context(), kv: s, next: []byte{}, limit: firstPage}
-		var got []string
-		err := live.load()
-		for ; err == nil && live.head() != nil; err = live.skip() {
-			got = append(got, string(live.head().Key))
-		}
-		if err != nil || !slices.Equal(got, s.keys) {
-			t.Errorf("read %d of %d keys: %v", len(got), len(s.keys), err)
+		s := newStore()
+		ctx, cancel := context.WithTimeout(t.Context(), 4950*time.Millisecond)
+		defer cancel()
+		applied, err := plan(t, s, numbered(2000, "v"), IgnoreExtra).Apply(ctx, s, 100, ignoreProgress)
+		if !errors.Is(err, context.DeadlineExceeded) || applied.Created != 500 || len(s.keys) != 500 {
+			t.Errorf("%+v, %v; %d keys were written", applied, err, len(s.keys))
 		}
 	})
 }

@@ -1,236 +1,247 @@
-// Package bulk restores keys of a backup into a running cluster. Compare finds the differences, and
-// Changes.Apply makes them, except where a key was changed in between.
-//
-// This writes new revisions. Clients see changes like those of any other client.
 package bulk
 
 import (
 	"bytes"
 	"context"
-	"math"
-	"time"
 
-	"github.com/pontoon-kv/pontoon/backup/archive"
-	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
-// Counts says how many keys differ, and how.
-type Counts struct {
-	Create int64 // keys that the cluster lacks
-	Set    int64 // keys with another value
-	Delete int64 // keys that the backup lacks
-	Same   int64
-	// Leased keys are left alone: such as locks, whose owner has gone.
-	Leased int64
+// Entry is a key as it should be.
+type Entry struct {
+	Key, Value []byte
+	Leased     bool
 }
 
-// Changes are the differences between a backup and the cluster. They are in a temporary file.
+// Source calls fn for each entry, in ascending order of keys, and stops at its first error. An entry need only be valid
+// during the call. A source is a backup, a file or an earlier revision.
+type Source func(fn func(Entry) error) error
+
+// Options say what a comparison may change.
+type Options struct {
+	// Span has all keys of the source.
+	Span Span
+	// Base is the revision after which a modified key is a conflict. It must not be in the future.
+	Base int64
+	// Overwrite replaces other values. Without it, they are conflicts.
+	Overwrite bool
+	Extra     ExtraKeys
+	// Progress gets the number of keys that were compared so far.
+	Progress func(keys int64)
+}
+
+// ExtraKeys says what happens to keys that the source lacks.
+type ExtraKeys int
+
+// IgnoreExtra does not even read all of them, so it is fast for a few keys in a large span.
+const (
+	IgnoreExtra ExtraKeys = iota
+	CountExtra
+	DeleteExtra
+)
+
+// Counts is the result of a comparison. Each key is in one field.
+type Counts struct {
+	Create, Replace, Delete int64 // the changes to make
+
+	Same    int64
+	Differ  int64 // conflicts: they have another value, and Overwrite is not set
+	Newer   int64 // conflicts: they would be replaced or deleted, but were modified after the base revision
+	Extra   int64 // the source lacks them, and DeleteExtra is not set
+	Skipped int64 // they have a lease in the source or in the cluster, so they belong to a client that may be gone
+}
+
+// Total is the number of changes to make.
+func (c Counts) Total() int64 { return c.Create + c.Replace + c.Delete }
+
+// examplesMax is the number of changes and of conflicts that are kept for messages.
+const examplesMax = 10
+
+// Example is one of the first changes.
+type Example struct {
+	Verb string // create, replace or delete
+	Key  []byte
+}
+
+// Changes are the differences between a source and the cluster. They are in a temporary file, so they must be closed.
 type Changes struct {
 	Counts
-	Revision ids.Revision // of the cluster when it was compared
-	First    []string     // describes the first changes
-	spool    spool
+	LeasedDeletions int64 // the part of Delete that has a lease
+	First           []Example
+	Conflicts       [][]byte // the first keys of Differ and Newer
+
+	base    int64
+	removal bool // all keys up to the base revision are deleted, so whole spans can be
+	spool   *spool
 }
 
-// firstMax is how many changes are described.
-const firstMax = 10
+// Close removes the temporary file.
+func (c *Changes) Close() { c.spool.close() }
 
-// Compare compares the keys of a span, which are the user's, with those of the cluster. The caller closes the
-// result.
-func Compare(
-	ctx context.Context, kv pb.KVClient, a *archive.Archive, p *archive.Point, span ids.Span,
-) (_ *Changes, err error) {
-	c := &Changes{}
-	if err := c.spool.open(); err != nil {
-		return nil, err
-	}
-	defer func() {
-		if err != nil {
-			c.Close()
-		}
-	}()
-	live := pages{ctx: ctx, kv: kv, next: ids.EtcdKey(span.Start), end: endOf(span), limit: firstPage}
-	if err := live.load(); err != nil {
-		return nil, err
-	}
-	c.Revision = ids.Revision(live.revision)
-	var failed error
-	err = a.History(ctx, p, span, p.Revision, func(ev *kvevent.Event) bool {
-		failed = c.compare(&live, ev)
-		return failed == nil
+// Each calls fn for each key that will change, in order.
+func (c *Changes) Each(fn func(key []byte, deletion bool)) error {
+	return c.spool.all().each(func(ch change) error {
+		fn(ch.key, ch.del)
+		return nil
 	})
-	if err == nil {
-		err = failed
+}
+
+// Compare finds the changes that make the cluster's keys equal to those of a source. It writes nothing.
+func Compare(ctx context.Context, kv pb.KVClient, source Source, opt Options) (*Changes, error) {
+	return compare(ctx, kv, source, opt, false)
+}
+
+// PlanRemoval finds the changes that delete all keys of a span up to a base revision, including those with a lease.
+func PlanRemoval(ctx context.Context, kv pb.KVClient, span Span, base int64, progress func(keys int64)) (*Changes, error) {
+	empty := func(func(Entry) error) error { return nil }
+	return compare(ctx, kv, empty, Options{Span: span, Base: base, Extra: DeleteExtra, Progress: progress}, true)
+}
+
+func compare(ctx context.Context, kv pb.KVClient, source Source, opt Options, removal bool) (*Changes, error) {
+	spool, err := newSpool()
+	if err != nil {
+		return nil, err
 	}
-	for err == nil && live.head() != nil { // behind the last key of the backup
-		if err = c.extra(live.head()); err == nil {
-			err = live.skip()
+	c := &comparison{
+		Changes: &Changes{base: opt.Base, removal: removal, spool: spool},
+		opt:     opt,
+		live:    Scan{Span: opt.Span, KeysOnly: removal}.open(ctx, kv),
+	}
+	defer c.live.closeStream()
+	if err := c.run(ctx, source); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c.Changes, nil
+}
+
+// comparison merges a source with the live keys.
+type comparison struct {
+	*Changes
+	opt      Options
+	live     *cursor
+	compared int64
+}
+
+func (c *comparison) run(ctx context.Context, source Source) error {
+	err := source(func(wanted Entry) error {
+		if err := ctx.Err(); err != nil {
+			return err
 		}
+		live, err := c.find(wanted.Key)
+		if err != nil {
+			return err
+		}
+		return c.compareEntry(wanted, live)
+	})
+	if err != nil {
+		return err
+	}
+	if c.opt.Extra != IgnoreExtra {
+		if err := c.takeExtra(nil); err != nil {
+			return err
+		}
+	}
+	return c.spool.flush()
+}
+
+// find moves past a key in the cluster, and returns it, or nil if it is absent.
+func (c *comparison) find(key []byte) (live *mvccpb.KeyValue, err error) {
+	if c.opt.Extra == IgnoreExtra {
+		err = c.live.seek(key)
+	} else {
+		err = c.takeExtra(key)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return c, c.spool.flush()
+	live, err = c.live.peek()
+	if live == nil || !bytes.Equal(live.Key, key) {
+		return nil, err
+	}
+	c.live.advance()
+	return live, nil
 }
 
-// endOf returns the range_end of an etcd request.
-func endOf(span ids.Span) []byte {
-	if bytes.Equal(span.End, ids.UserSpace.End) {
-		return []byte{0}
-	}
-	return ids.EtcdKey(span.End)
-}
-
-// compare compares a key of the backup with the cluster, and all keys of the cluster before it.
-func (c *Changes) compare(live *pages, ev *kvevent.Event) error {
-	key := ids.EtcdKey(ev.Key)
-	if ev.Tombstone {
-		return nil // it was deleted at this very revision
-	}
-	for live.head() != nil && bytes.Compare(live.head().Key, key) < 0 {
-		if err := c.extra(live.head()); err != nil {
+// takeExtra handles the live keys before a key of the source, or with nil, all remaining ones.
+func (c *comparison) takeExtra(before []byte) error {
+	for {
+		live, err := c.live.peek()
+		if live == nil {
 			return err
 		}
-		if err := live.skip(); err != nil {
+		if before != nil && bytes.Compare(live.Key, before) >= 0 {
+			return nil
+		}
+		if err := c.compareExtra(live); err != nil {
 			return err
 		}
+		c.live.advance()
 	}
-	now := live.head()
-	if now == nil || !bytes.Equal(now.Key, key) {
-		return c.differ(nil, key, ev)
-	}
-	if err := c.differ(now, key, ev); err != nil {
-		return err
-	}
-	return live.skip()
 }
 
-// differ compares a key of the backup with that of the cluster, which is nil if there is none.
-func (c *Changes) differ(now *mvccpb.KeyValue, key []byte, ev *kvevent.Event) error {
+// compareEntry decides about a key of the source. live is nil if the cluster lacks it.
+func (c *comparison) compareEntry(wanted Entry, live *mvccpb.KeyValue) error {
+	c.countKey()
 	switch {
-	case ev.Lease != 0, now != nil && now.Lease != 0:
-		c.Leased++
-	case now == nil:
+	case wanted.Leased, live.GetLease() != 0:
+		c.Skipped++
+	case live == nil:
 		c.Create++
-		return c.add(change{key: key, value: ev.Value}, "create")
-	case bytes.Equal(now.Value, ev.Value):
+		return c.add("create", change{key: wanted.Key, value: wanted.Value})
+	case bytes.Equal(live.Value, wanted.Value):
 		c.Same++
+	case live.ModRevision > c.base:
+		c.Newer++
+		c.Conflicts = addExample(c.Conflicts, live.Key)
+	case !c.opt.Overwrite:
+		c.Differ++
+		c.Conflicts = addExample(c.Conflicts, live.Key)
 	default:
-		c.Set++
-		return c.add(change{key: key, value: ev.Value, guard: now.ModRevision}, "set back")
+		c.Replace++
+		return c.add("replace", change{key: wanted.Key, value: wanted.Value, guard: live.ModRevision})
 	}
 	return nil
 }
 
-// extra takes a key that the backup lacks.
-func (c *Changes) extra(kv *mvccpb.KeyValue) error {
-	if kv.Lease != 0 {
-		c.Leased++
-		return nil
+// compareExtra decides about a key that the source lacks.
+func (c *comparison) compareExtra(live *mvccpb.KeyValue) error {
+	c.countKey()
+	leased := live.Lease != 0
+	switch {
+	case leased && !c.removal:
+		c.Skipped++
+	case c.opt.Extra != DeleteExtra:
+		c.Extra++
+	case live.ModRevision > c.base:
+		c.Newer++
+		c.Conflicts = addExample(c.Conflicts, live.Key)
+	default:
+		c.Delete++
+		if leased {
+			c.LeasedDeletions++
+		}
+		return c.add("delete", change{key: live.Key, guard: live.ModRevision, del: true, leased: leased})
 	}
-	c.Delete++
-	return c.add(change{key: kv.Key, guard: kv.ModRevision, del: true}, "delete")
+	return nil
 }
 
-func (c *Changes) add(ch change, what string) error {
-	if len(c.First) < firstMax {
-		c.First = append(c.First, what+" "+ids.KeyString(ids.UserKey(ch.key)))
+func (c *comparison) countKey() {
+	c.compared++
+	c.opt.Progress(c.compared)
+}
+
+func (c *comparison) add(verb string, ch change) error {
+	if len(c.First) < examplesMax {
+		c.First = append(c.First, Example{Verb: verb, Key: bytes.Clone(ch.key)})
 	}
 	return c.spool.add(ch)
 }
 
-// Close removes the changes.
-func (c *Changes) Close() { c.spool.close() }
-
-const (
-	firstPage = 64
-	pageMax   = 1 << 16
-	// pageBytes is about how much is read of the cluster at once. With each page, the cluster counts all keys
-	// that are left. So small pages would take long.
-	pageBytes = 16 << 20
-)
-
-// pages reads keys of the cluster in order, as of one revision until that is compacted.
-type pages struct {
-	ctx      context.Context
-	kv       pb.KVClient
-	next     []byte // where the next page begins; nil: there is none
-	end      []byte
-	limit    int64
-	revision int64
-	kvs      []*mvccpb.KeyValue
-}
-
-// head returns the next key, or nil behind the last one.
-func (p *pages) head() *mvccpb.KeyValue {
-	if len(p.kvs) == 0 {
-		return nil
+func addExample(keys [][]byte, key []byte) [][]byte {
+	if len(keys) >= examplesMax {
+		return keys
 	}
-	return p.kvs[0]
-}
-
-func (p *pages) skip() error {
-	p.kvs = p.kvs[1:]
-	return p.load()
-}
-
-// load gets a page if there is nothing left of the last one.
-func (p *pages) load() error {
-	if len(p.kvs) > 0 || p.next == nil {
-		return nil
-	}
-	r, err := p.fetch()
-	if err != nil {
-		return err
-	}
-	if p.revision == 0 {
-		p.revision = r.Header.Revision
-	}
-	p.kvs, p.next = r.Kvs, nil
-	if r.More && len(r.Kvs) > 0 {
-		p.next = append(bytes.Clone(r.Kvs[len(r.Kvs)-1].Key), 0)
-	}
-	size := 0
-	for _, kv := range r.Kvs {
-		size += len(kv.Key) + len(kv.Value)
-	}
-	if size > pageBytes {
-		p.limit = max(p.limit/2, 1)
-	} else {
-		p.limit = min(p.limit*2, pageMax)
-	}
-	return nil
-}
-
-// fetch reads the next page. It retries, with fewer keys, while the node is busy or lacks the memory.
-func (p *pages) fetch() (*pb.RangeResponse, error) {
-	start := p.next
-	if len(start) == 0 {
-		start = []byte{0} // etcd's first key
-	}
-	for began := time.Now(); ; {
-		r, err := p.kv.Range(p.ctx, &pb.RangeRequest{
-			Key: start, RangeEnd: p.end, Limit: p.limit, Revision: p.revision,
-		}, grpc.MaxCallRecvMsgSize(math.MaxInt32)) // the limit follows the size of values, but only later
-		switch {
-		case is(err, rpctypes.ErrGRPCCompacted) && p.revision != 0:
-			p.revision = 0 // safe, because each change is guarded by its key's own revision
-		case is(err, rpctypes.ErrGRPCRequestTooManyRequests) && time.Since(began) < throttleMax:
-			if p.limit = max(p.limit/2, 1); !clock.Sleep(p.ctx, throttlePause) {
-				return nil, p.ctx.Err()
-			}
-		case status.Code(err) == codes.ResourceExhausted && p.limit > 1:
-			p.limit = max(p.limit/4, 1)
-		default:
-			return r, err
-		}
-	}
+	return append(keys, bytes.Clone(key))
 }
