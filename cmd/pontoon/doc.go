@@ -11,6 +11,9 @@
 //	internal/admincmd   cluster, node, range and the other commands for a running cluster
 //	internal/backupcmd  backup, snapshot and salvage
 //	internal/adoptcmd   adopt
+//	internal/keyscmd    keys
+//	internal/bulk       reads and writes many keys, for keys and for the restore of a prefix
+//	internal/keyfile    the files of keys dump and keys load
 //	internal/bundle     the archive of debug bundle
 //	internal/probes     liveness probes while no node runs
 //	internal/cli        what commands share: the connection, output formats, confirmation, exit codes

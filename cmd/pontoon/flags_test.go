@@ -23,8 +23,8 @@ func leafCommands(c *cobra.Command) (leaves []*cobra.Command) {
 
 // TestChangesTakeYes: a command counts as a change to the cluster unless it is listed here.
 func TestChangesTakeYes(t *testing.T) {
-	noChanges := strings.Fields(`audit check clients console dev events explain heat hot list memory nodes plan prefixes ranges
-		server show simulate slow status transactions users verify version watchers`)
+	noChanges := strings.Fields(`audit check clients console dev du dump events explain heat hot list ls memory nodes plan prefixes
+		ranges server show simulate slow status transactions users verify version watchers`)
 	createFiles := []string{"backup create", "debug bundle", "import", "salvage", "snapshot restore", "snapshot save"}
 	for _, c := range leafCommands(newRootCommand()) {
 		if slices.Contains(noChanges, c.Name()) {

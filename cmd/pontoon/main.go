@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/adoptcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/keyscmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/servercmd"
 	"github.com/spf13/cobra"
 )
@@ -28,5 +29,6 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 
 func newRootCommand() *cobra.Command {
 	backups := append(backupcmd.Commands(servercmd.NewRestoreCommand()), adoptcmd.Command())
-	return cli.NewRoot(slices.Concat(servercmd.Commands(), admincmd.Commands(), backups)...)
+	admin := append(admincmd.Commands(), keyscmd.Command())
+	return cli.NewRoot(slices.Concat(servercmd.Commands(), admin, backups)...)
 }

@@ -1,0 +1,203 @@
+package keyfile
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/text/textfile"
+)
+
+// lineBytesMax has room for a value of 10 MiB, the largest that etcd recommends, even if each byte is escaped.
+const lineBytesMax = 80 << 20
+
+// LineError is a fault in a file. It never quotes a value, which may be a secret.
+type LineError struct {
+	Line int64
+	Err  error
+}
+
+func (e *LineError) Error() string { return fmt.Sprintf("line %d: %v", e.Line, e.Err) }
+
+// read calls fn for each line that is not blank, and stops at the first error.
+func read(r io.Reader, fn func(line int64, entry bulk.Entry) error) error {
+	lines := bufio.NewScanner(textfile.NewReader(r))
+	lines.Buffer(make([]byte, 256<<10), lineBytesMax)
+	number := int64(1)
+	for ; lines.Scan(); number++ {
+		text := bytes.TrimPrefix(lines.Bytes(), []byte("\ufeff")) // concatenated files have a byte-order mark each
+		text = bytes.TrimSpace(text)
+		if len(text) == 0 {
+			continue
+		}
+		entry, err := parseLine(text)
+		if err != nil && lines.Err() != nil {
+			break // the line was cut short by a failed read
+		}
+		if err != nil {
+			return &LineError{number, err}
+		}
+		if err := fn(number, entry); err != nil {
+			return err
+		}
+	}
+	if errors.Is(lines.Err(), bufio.ErrTooLong) {
+		return &LineError{number, fmt.Errorf("longer than %d MiB: %s", lineBytesMax>>20, expectedFormat)}
+	}
+	return lines.Err()
+}
+
+const expectedFormat = `expected one object such as {"key":"/a","value":"1"} on each line, as from pontoon keys dump or jq -c`
+
+// inputLine is a line as it is read.
+type inputLine struct {
+	Key         field `json:"key"`
+	KeyBase64   field `json:"keyBase64"`
+	Value       field `json:"value"`
+	ValueBase64 field `json:"valueBase64"`
+	Lease       field `json:"lease"`
+
+	// The cluster assigns new ones.
+	CreateRevision json.RawMessage `json:"createRevision"`
+	ModRevision    json.RawMessage `json:"modRevision"`
+	Version        json.RawMessage `json:"version"`
+}
+
+func parseLine(text []byte) (entry bulk.Entry, err error) {
+	if !utf8.Valid(text) {
+		return entry, errors.New("invalid UTF-8: save the file as UTF-8, and put binary data into keyBase64 or valueBase64")
+	}
+	var line inputLine
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&line); err != nil {
+		return entry, explainJSON(err)
+	}
+	if decoder.InputOffset() != int64(len(text)) {
+		return entry, errors.New("text after the object: " + expectedFormat)
+	}
+	if entry.Key, err = eitherForm("key", &line.Key, &line.KeyBase64); err != nil {
+		return entry, err
+	}
+	if len(entry.Key) == 0 {
+		return entry, errors.New("the key is empty")
+	}
+	if entry.Value, err = eitherForm("value", &line.Value, &line.ValueBase64); err != nil {
+		return entry, err
+	}
+	entry.Leased, err = isLeased(&line.Lease)
+	return entry, err
+}
+
+// explainJSON rewords an error of encoding/json, whose own messages quote the input and name Go types.
+func explainJSON(err error) error {
+	if name, ok := strings.CutPrefix(err.Error(), "json: unknown field "); ok {
+		return fmt.Errorf("unknown field %s: expected key or keyBase64, value or valueBase64, lease, createRevision, "+
+			"modRevision or version", term.Shortened(name, 60))
+	}
+	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
+		return fmt.Errorf("invalid JSON at byte %d: %s", syntax.Offset, expectedFormat)
+	}
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		return errors.New("incomplete JSON: " + expectedFormat)
+	}
+	return errors.New("not a JSON object: " + expectedFormat)
+}
+
+// eitherForm returns a key or a value, which must be in exactly one of its two fields.
+func eitherForm(name string, plain, encoded *field) ([]byte, error) {
+	text, hasText, err := plain.decode(name)
+	if err != nil {
+		return nil, err
+	}
+	base64Text, hasBase64, err := encoded.decode(name + "Base64")
+	switch {
+	case err != nil:
+		return nil, err
+	case hasText && hasBase64:
+		return nil, fmt.Errorf("both %[1]s and %[1]sBase64 are set: remove one", name)
+	case hasText:
+		return text, nil
+	case !hasBase64:
+		return nil, fmt.Errorf("missing %[1]s: expected the field %[1]s or %[1]sBase64", name)
+	}
+	data, err := base64.StdEncoding.AppendDecode(nil, base64Text)
+	if err != nil {
+		return nil, fmt.Errorf("invalid %sBase64: expected standard base64 with padding", name)
+	}
+	return data, nil
+}
+
+func isLeased(lease *field) (bool, error) {
+	text, _, err := lease.decode("lease")
+	if err != nil || len(text) == 0 {
+		return false, err
+	}
+	id, err := strconv.ParseInt(string(text), 16, 64)
+	if err != nil {
+		return false, errors.New("invalid lease: expected an ID in hexadecimal")
+	}
+	return id != 0, nil
+}
+
+// field is a string in a line. With a plain Go string, encoding/json would silently keep the last of two fields, and
+// replace a lone surrogate.
+type field struct {
+	raw         []byte
+	occurrences int
+}
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (f *field) UnmarshalJSON(raw []byte) error {
+	f.raw = bytes.Clone(raw)
+	f.occurrences++
+	return nil
+}
+
+// decode returns the string. A null counts as absent.
+func (f *field) decode(name string) (text []byte, present bool, _ error) {
+	switch {
+	case f.occurrences > 1:
+		return nil, false, fmt.Errorf("the field %s occurs twice: remove one", name)
+	case f.occurrences == 0, string(f.raw) == "null":
+		return nil, false, nil
+	case f.raw[0] != '"':
+		return nil, false, fmt.Errorf("invalid %s: expected a string", name)
+	case bytes.IndexByte(f.raw, '\\') < 0:
+		return f.raw[1 : len(f.raw)-1], true, nil
+	}
+	var unescaped string
+	if err := json.Unmarshal(f.raw, &unescaped); err != nil {
+		return nil, false, explainJSON(err)
+	}
+	if strings.Contains(unescaped, "\ufffd") && hasLoneSurrogate(f.raw) {
+		return nil, false, fmt.Errorf(`invalid %s: it has half of a surrogate pair, such as \ud800; use base64 for binary data`, name)
+	}
+	return []byte(unescaped), true, nil
+}
+
+// escapes matches each escape of a JSON string: a surrogate pair, a lone surrogate, which it captures, or any other.
+var escapes = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..|(\\ud[89a-f]..)|\\.`)
+
+func hasLoneSurrogate(raw []byte) bool {
+	for {
+		match := escapes.FindSubmatchIndex(raw)
+		if match == nil {
+			return false
+		}
+		if captured := match[2] >= 0; captured {
+			return true
+		}
+		raw = raw[match[1]:]
+	}
+}

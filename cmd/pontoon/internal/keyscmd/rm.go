@@ -1,0 +1,33 @@
+package keyscmd
+
+import (
+	"context"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/spf13/cobra"
+)
+
+func newRemoveCommand() *cobra.Command {
+	w := &write{}
+	cmd := &cobra.Command{
+		Use:   "rm PREFIX",
+		Short: "Delete the keys of a prefix, without stalling their watchers",
+		Long: `Delete the keys of a prefix in small steps, so that their watchers keep up. The command prints how to undo it. That
+works until the history is compacted, but not for keys with a lease.` + writeHelp,
+		Example: "  pontoon keys rm /app/ --dry-run\n  pontoon keys rm /app/ --rate 5000",
+		Args:    cli.OneArg("a key prefix"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := w.parseFlags(args); err != nil {
+				return err
+			}
+			return w.execute(func(ctx context.Context, c *cli.Conn) (*bulk.Changes, error) {
+				counter := bulk.NewCounter(cmd.ErrOrStderr(), "found")
+				defer counter.End()
+				return bulk.PlanRemoval(ctx, c.KV, w.span(), w.base, counter.Tell)
+			})
+		},
+	}
+	w.registerFlags(cmd, forceAmbiguous)
+	return cmd
+}
