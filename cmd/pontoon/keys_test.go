@@ -58,6 +58,8 @@ func TestKeys(t *testing.T) {
 		h.run(0, "keys load /b/ $DIR/f --rename-from /a/ --yes --overwrite", "Replaced 1 key")
 		h.writeFile("bad", `{"key":"/c/1","value":""}`+"\n"+`{"key":"/c/2","value":""}`+"\n"+`{"key":"/c/2","value":"2"}`)
 		h.run(1, "keys load /c/ $DIR/bad --yes", "line 3: duplicate")
+		h.writeFile("empty", "")
+		h.run(0, "keys load /c/ $DIR/empty --yes", "warning: the input has no keys")
 		h.writeFile("large", `{"key":"/c/1","value":"`+strings.Repeat("x", 3<<20)+`"}`)
 		h.run(1, "keys load /c/ $DIR/large --yes", `failed to write "/c/1" \(key: 4 B, value: 3.0 MiB\): .*(larger than max|too large)`)
 

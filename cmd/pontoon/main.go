@@ -19,7 +19,11 @@ func main() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(servercmd.GCPercent)
 	}
-	os.Exit(run(servercmd.CommandLine(os.Args, os.Environ()), os.Stdin, os.Stdout, os.Stderr))
+	args := servercmd.CommandLine(os.Args, os.Environ())
+	if cmd, _, err := newRootCommand().Find(cli.EtcdctlArgs(args)); err == nil {
+		keyscmd.LimitHeap(cmd) // not in run, because tests share their process with nodes
+	}
+	os.Exit(run(args, os.Stdin, os.Stdout, os.Stderr))
 }
 
 // run does the work of main and returns the exit code.

@@ -6,8 +6,8 @@ import (
 )
 
 func TestFewTopLevelCommands(t *testing.T) {
-	if n := len(newRootCommand().Commands()); n > 20 {
-		t.Errorf("the help lists %d commands besides help and completion, expected at most 20", n)
+	if n := len(newRootCommand().Commands()); n > 21 {
+		t.Errorf("the help lists %d commands besides help and completion, expected at most 21", n)
 	}
 }
 

@@ -150,6 +150,7 @@ func (c *cursor) fill() error {
 
 // receive is one attempt of fill. It opens a stream if necessary.
 func (c *cursor) receive() (err error) {
+	c.chunk = nil // frees the last one
 	ctx := c.ctx
 	if c.stream == nil {
 		ctx, c.cancel = context.WithCancel(ctx)

@@ -33,6 +33,8 @@ type ConnOptions struct {
 	etcdctl   etcdctlOptions
 	Flags     *pflag.FlagSet
 	conn      *Conn // while WithConn runs
+
+	DialOptions []grpc.DialOption // set by a command that needs them
 }
 
 // ConnFlags are the flags that can also be set in the environment, as PONTOON_ENDPOINTS or as etcdctl's
@@ -127,7 +129,7 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 	if len(o.Endpoints) == 0 {
 		return cfg, &UsageError{errors.New("--endpoints is empty: specify a node's client address")}
 	}
-	cfg = clientv3.Config{Endpoints: o.Endpoints, Logger: zap.NewNop()}
+	cfg = clientv3.Config{Endpoints: o.Endpoints, Logger: zap.NewNop(), DialOptions: slices.Clone(o.DialOptions)}
 	first := o.Endpoints[0]
 	secure := o.tls.TrustedCAFile != "" || o.tls.CertFile != "" || o.tls.InsecureSkipVerify || strings.HasPrefix(first, "https://")
 	// A node's owner socket never uses TLS, whatever the operator's environment sets for its ports.

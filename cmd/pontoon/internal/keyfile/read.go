@@ -33,6 +33,7 @@ func (e *LineError) Error() string { return fmt.Sprintf("line %d: %v", e.Line, e
 func read(r io.Reader, fn func(line int64, entry bulk.Entry) error) error {
 	lines := bufio.NewScanner(textfile.NewReader(r))
 	lines.Buffer(make([]byte, 256<<10), lineBytesMax)
+	lines.Split(splitLines())
 	number := int64(1)
 	for ; lines.Scan(); number++ {
 		text := bytes.TrimPrefix(lines.Bytes(), []byte("\ufeff")) // concatenated files have a byte-order mark each
@@ -55,6 +56,19 @@ func read(r io.Reader, fn func(line int64, entry bulk.Entry) error) error {
 		return &LineError{number, fmt.Errorf("longer than %d MiB: %s", lineBytesMax>>20, expectedFormat)}
 	}
 	return lines.Err()
+}
+
+// splitLines returns bufio.ScanLines without its quadratic cost: that searches a long line from its start after each read.
+func splitLines() bufio.SplitFunc {
+	searched := 0
+	return func(data []byte, atEOF bool) (advance int, line []byte, err error) {
+		if !atEOF && bytes.IndexByte(data[searched:], '\n') < 0 {
+			searched = len(data)
+			return 0, nil, nil
+		}
+		searched = 0
+		return bufio.ScanLines(data, atEOF)
+	}
 }
 
 const expectedFormat = `expected one object such as {"key":"/a","value":"1"} on each line, as from pontoon keys dump or jq -c`

@@ -24,6 +24,8 @@ const (
 
 // Sorted has the entries of a file. Large ones are in a temporary directory, so it must be closed.
 type Sorted struct {
+	Keys int64
+
 	dir    string
 	sorter *extsort.Sorter
 }
@@ -36,7 +38,6 @@ func Sort(r io.Reader, mapKey func([]byte) ([]byte, error), progress func(keys i
 		return nil, bulk.TempError(err)
 	}
 	s := &Sorted{dir: dir, sorter: extsort.New(extsort.Config{FS: vfs.Default, Dir: dir, RunBytes: runBytes, Background: true})}
-	var keys int64
 	var header [headerBytes]byte
 	err = read(r, func(line int64, entry bulk.Entry) error {
 		key, err := mapKey(entry.Key)
@@ -51,8 +52,8 @@ func Sort(r io.Reader, mapKey func([]byte) ([]byte, error), progress func(keys i
 		if err := s.sorter.Add(key, header[:], entry.Value); err != nil {
 			return bulk.TempError(err)
 		}
-		keys++
-		progress(keys)
+		s.Keys++
+		progress(s.Keys)
 		return nil
 	})
 	if err != nil {

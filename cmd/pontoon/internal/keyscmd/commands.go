@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
 )
 
 // Command returns pontoon keys.
@@ -22,13 +23,30 @@ with your permissions, so they also work for a tenant. For single keys, use etcd
   pontoon keys load /app/ app.jsonl        # create its keys from the file
   pontoon keys rm /app/                    # delete it
   pontoon keys undo /app/ --to 95322       # get it back`,
-		PersistentPreRun: func(*cobra.Command, []string) { useDefaultGC() },
 	}, newListCommand(), newUsageCommand(), newDumpCommand(), newLoadCommand(), newRemoveCommand(), newUndoCommand())
 }
 
-// useDefaultGC reverts the setting of main, which suits a server. With it, the heap would grow to five times the buffers.
-func useDefaultGC() {
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(100)
+// Soft limits of the Go heap. The code of the program adds up to 50 MiB to the resident memory.
+const (
+	readerHeapBytes = 36 << 20
+	writerHeapBytes = 160 << 20
+)
+
+// smallWindow limits how far the server may send ahead of a reader. By itself, gRPC would buffer up to 16 MiB.
+func smallWindow() []grpc.DialOption {
+	const windowBytes = 4 << 20
+	return []grpc.DialOption{grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes)}
+}
+
+// LimitHeap prepares the process for running cmd, if that is one of these commands. They produce garbage quickly, and
+// with the settings for a server, the heap would grow to several times their buffers. $GOMEMLIMIT overrides the limit.
+func LimitHeap(cmd *cobra.Command) {
+	if !cmd.HasParent() || cmd.Parent().Name() != "keys" || os.Getenv("GOMEMLIMIT") != "" {
+		return
+	}
+	if writes := cmd.Flags().Lookup("dry-run") != nil; writes {
+		debug.SetMemoryLimit(writerHeapBytes)
+	} else {
+		debug.SetMemoryLimit(readerHeapBytes)
 	}
 }

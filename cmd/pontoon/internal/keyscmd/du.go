@@ -26,6 +26,7 @@ type usageOptions struct {
 
 func newUsageCommand() *cobra.Command {
 	o := &usageOptions{}
+	o.DialOptions = smallWindow()
 	cmd := &cobra.Command{
 		Use:   "du [PREFIX]",
 		Short: "Show which directories under a prefix are largest",

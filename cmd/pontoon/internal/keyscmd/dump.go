@@ -29,6 +29,7 @@ type dumpOptions struct {
 
 func newDumpCommand() *cobra.Command {
 	o := &dumpOptions{}
+	o.DialOptions = smallWindow()
 	cmd := &cobra.Command{
 		Use:   "dump PREFIX",
 		Short: "Write the keys of a prefix as JSON Lines",

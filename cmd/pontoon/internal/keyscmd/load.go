@@ -95,6 +95,9 @@ func (o *loadOptions) plan(ctx context.Context, c *cli.Conn, input io.Reader) (*
 		return nil, err
 	}
 	defer sorted.Close()
+	if sorted.Keys == 0 {
+		fmt.Fprintln(o.cmd.ErrOrStderr(), "warning: the input has no keys; check that the command that wrote it has succeeded")
+	}
 	return o.compare(ctx, c, sorted.Each, o.overwrite, bulk.IgnoreExtra) // a file may be truncated, so it deletes nothing
 }
 

@@ -106,7 +106,7 @@ func (w *write) report(stdout io.Writer, c *bulk.Changes, applied bulk.Applied, 
 	}
 	// A failed transaction may have taken effect, and so may the run that this one resumes.
 	mayHaveWritten := !w.DryRun && (c.Total() > 0 || w.asOf != 0)
-	if w.cmd.Name() == "rm" && mayHaveWritten {
+	if w.showsUndo && mayHaveWritten {
 		r.Undo = w.undoCommand()
 	}
 	if failure != nil && !errors.Is(failure, binding.ErrChanged) {
@@ -115,7 +115,8 @@ func (w *write) report(stdout io.Writer, c *bulk.Changes, applied bulk.Applied, 
 			r.resumeNote = fmt.Sprintf(", before revision %d is compacted", w.sourceRevision)
 		}
 	}
-	if err := cmp.Or(failure, w.view.Write(stdout, w.cmd.ErrOrStderr(), r)); err != nil || r.Conflicts == 0 {
+	printErr := w.view.Write(stdout, w.cmd.ErrOrStderr(), r)
+	if err := cmp.Or(failure, printErr); err != nil || r.Conflicts == 0 {
 		return err
 	}
 	return &cli.ExitError{Code: exitConflicts, Err: w.conflictError(c, r.Conflicts)}
@@ -127,7 +128,7 @@ func (w *write) conflictError(c *bulk.Changes, conflicts int64) error {
 		reasons = append(reasons, fmt.Sprintf("%d with another value, which needs --overwrite", c.Differ))
 	}
 	if newer := conflicts - c.Differ; newer > 0 {
-		reasons = append(reasons, fmt.Sprintf("%d written after revision %d, which needs a new run without --as-of", newer, w.base))
+		reasons = append(reasons, fmt.Sprintf("%d written after revision %d, which only a run that starts later would change", newer, w.base))
 	}
 	return fmt.Errorf("%s left alone: %s", count(conflicts, "key"), strings.Join(reasons, "; "))
 }

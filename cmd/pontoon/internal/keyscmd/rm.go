@@ -9,7 +9,7 @@ import (
 )
 
 func newRemoveCommand() *cobra.Command {
-	w := &write{}
+	w := &write{showsUndo: true}
 	cmd := &cobra.Command{
 		Use:   "rm PREFIX",
 		Short: "Delete the keys of a prefix, without stalling their watchers",

@@ -39,6 +39,7 @@ type write struct {
 	all, force bool
 	// sourceRevision is the revision whose keys are written, or 0 if they are not from the cluster's history.
 	sourceRevision int64
+	showsUndo      bool
 
 	cmd  *cobra.Command
 	args []string
