@@ -15,12 +15,14 @@ import (
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
-// Build builds etcd, benchmark or pontoon into checkout.BinDir(dir), and returns its file.
+// Build builds etcd, etcdctl, benchmark or pontoon into checkout.BinDir(dir), and returns its file.
 func Build(name, dir string) (string, error) {
 	module, pkg := "tools", "go.etcd.io/etcd/server/v3"
 	switch name {
 	case "pontoon":
 		return proc.Build(dir)
+	case "etcdctl":
+		pkg = "go.etcd.io/etcd/etcdctl/v3"
 	case "benchmark":
 		module, pkg = "benchmark", "go.etcd.io/etcd/v3/tools/benchmark"
 	}

@@ -23,6 +23,7 @@ type options struct {
 	settings string
 	limits   string
 	size     int
+	large    int // of keys
 	value    int
 	rtt      time.Duration
 	time     time.Duration
@@ -30,6 +31,7 @@ type options struct {
 	from     string
 	bin      string
 	etcd     string
+	etcdctl  string
 	flags    string
 	// of the nodes of old
 	oldFlags string
@@ -113,6 +115,9 @@ func defaults(m mode) *options {
 		o.size, o.value = 1_000_000, 3000
 	case "prevkv":
 		o.nodeCounts, o.replicas, o.size, o.value = counts{6}, scaleReplicas, 50_000, 1000
+	case "keys":
+		o.nodeCounts, o.replicas, o.rangeCounts = counts{6}, scaleReplicas, counts{24}
+		o.size, o.value = 1_000_000, 200
 	case "overload":
 		o.nodeCounts, o.replicas = counts{6}, scaleReplicas
 	case "tenants":
@@ -148,7 +153,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	if m.name == "kube" && o.replicas == 0 {
 		o.replicas = min(o.nodes, scaleReplicas)
 	}
-	o.bins = map[string]string{"pontoon": o.bin, "etcd": o.etcd, "old": o.old}
+	o.bins = map[string]string{"pontoon": o.bin, "etcd": o.etcd, "etcdctl": o.etcdctl, "old": o.old}
 	if fs.NArg() > 0 {
 		return nil, fmt.Errorf("invalid argument %q: expected one mode, and then flags", fs.Arg(0))
 	}
@@ -164,7 +169,8 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 	fs.StringVar(&o.settings, "settings", "", "Pontoon's cluster `settings`, separated by spaces, such as preferredZone=z1")
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
 	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in apps, soak and the modes that name it")
-	fs.IntVar(&o.value, "value", o.value, "apps, prevkv, capacity, cold, gigabytes: `bytes` of each value")
+	fs.IntVar(&o.large, "large", 0, "keys: also run the commands on this `number` of keys, and compare the time per key")
+	fs.IntVar(&o.value, "value", o.value, "apps, keys, prevkv, capacity, cold, gigabytes: `bytes` of each value")
 	fs.BoolVar(&o.randomValues, "random", false, "gigabytes: write values that do not compress")
 	fs.DurationVar(&o.loadTime, "load-time", 0, "cold, kube: stop loading after this time, even with fewer keys or pods")
 	fs.DurationVar(&o.time, "time", 0,
@@ -174,6 +180,7 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 	fs.StringVar(&o.from, "from", "", "measure nothing, and take the figures from this `file` of -json")
 	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
 	fs.StringVar(&o.etcd, "etcd", "", "etcd `file` to compare with (default: built from its module)")
+	fs.StringVar(&o.etcdctl, "etcdctl", "", "keys: etcdctl `file` to compare with (default: built from its module)")
 	fs.StringVar(&o.flags, "flags", "", "more `flags` for Pontoon's nodes")
 	fs.StringVar(&o.old, "old", "", "another pontoon `file` to compare with, in the place of etcd; scale: in addition")
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
@@ -183,7 +190,7 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 			"kube: these of peak, steady, traffic, history, stream and faults; readme: these modes; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals; readme: a trial with tiny sizes")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
-	fs.Var(&o.rangeCounts, "ranges", "scale, dormant: `number` of initial ranges; apps, watches: several, separated by commas")
+	fs.Var(&o.rangeCounts, "ranges", "scale, dormant, keys: `number` of initial ranges; apps, watches: several, separated by commas")
 	fs.Float64Var(&o.quota, "quota", o.quota, "scale, watches, floods: `percent` of a core for each node of every store; 0: no limit")
 	fs.IntVar(&o.clients, "clients", o.clients, "watches: concurrent callers for each node; client, floods: in total; cold: of gets, and of updates")
 	fs.IntVar(&o.conns, "conns", 4, "client: etcd clients that the callers share, each connected to every node")
@@ -227,6 +234,7 @@ func (o *options) validate(mode string) error {
 		{"ranges", "at most -size in this mode", mode != "apps" || slices.Max(o.rangeCounts) <= o.size},
 		{"ranges", "at most 5000, whose split keys fit on a command line", mode == "dormant" || slices.Max(o.rangeCounts) <= 5000},
 		{"size", "1000 or more", o.size >= 1000},
+		{"large", "0, or more than -size", o.large == 0 || o.large > o.size},
 		{"pods", "0, or 1000 to 99999999", o.kube.pods == 0 || o.kube.pods >= 1000 && o.kube.pods < 1e8},
 		{"events or -rate", "0 or more", o.kube.events >= 0 && o.kube.rate >= 0},
 		{"fault-time, -compact, -pause or -down", "more than 0", min(o.kube.faultTime, o.kube.compact, o.kube.pause, o.kube.down) > 0},
