@@ -171,7 +171,8 @@ type sumsWriter struct {
 	sums *sums  // guarded by mu: manifest and tables
 	next extent // guarded by mu: a new MANIFEST that is not current yet
 
-	sizes map[uint64]int64 // guarded by mu: of the tables and blob files, by number; not stored
+	sizes   map[uint64]int64 // guarded by mu: of the tables and blob files, by number; not stored
+	deleted int64            // guarded by mu: the sum of the sizes that were removed
 }
 
 // newSumsWriter replaces the checksum file with s.
@@ -248,6 +249,7 @@ func (w *sumsWriter) removeTable(num uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.sums.tables, num)
+	w.deleted += w.sizes[num]
 	delete(w.sizes, num)
 }
 
@@ -269,4 +271,11 @@ func (w *sumsWriter) tableBytes() (total int64) {
 		total += size
 	}
 	return total
+}
+
+// deletedBytes returns the size of the tables and blob files that were deleted since the engine was opened.
+func (w *sumsWriter) deletedBytes() int64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.deleted
 }

@@ -55,22 +55,18 @@ type Collection struct {
 	Pace func(ctx context.Context, bytes int) error
 }
 
-// Run runs the collection. It returns the number of removed versions, and of the keys that it had to look up.
+// Run runs the collection. It returns the number of removed versions, and of the keys that it had to look up. On a tight
+// disk, it pauses until the space of the versions that it has removed is free.
 func (c Collection) Run(ctx context.Context, e *Engine) (removed, lookups int64, err error) {
 	c.Span, c.From = c.Span.Intersect(ids.UserSpace), max(c.From, 1)
 	if c.Span.Empty() || c.To < c.From {
 		return 0, 0, nil
 	}
-	g := gc{Collection: c, v: e.View()}
-	defer g.v.Close()
-	if g.it, err = g.v.filtered(c.Span, c.From, c.To); err != nil {
-		return 0, 0, err
-	}
-	g.it, g.b = uncached(g.it), e.NewBatch()
-	err = errors.Join(g.run(ctx), g.it.Close())
-	g.b.Close()
-	if g.removed > 0 {
-		e.reclaimer.noteDeleted(g.weight)
+	g := gc{Collection: c}
+	for err == nil && !g.Span.Empty() {
+		if err = e.reclaimer.admitCollection(ctx); err == nil {
+			err = g.runPart(ctx, e)
+		}
 	}
 	return g.removed, g.lookups, e.wrap(err)
 }
@@ -99,7 +95,8 @@ type gc struct {
 	scratch []byte
 
 	removed, lookups int64
-	weight           int64 // of the removed versions
+	weight           int64 // of the versions that this part has removed
+	overdrawn        bool  // the part has to end after the current key
 	unpaced          int   // bytes of lookups and deletions since the last call of Pace
 	// lookupExcess is the cost in bytes of the lookups that waited for the disk, less the size of the values not loaded.
 	lookupExcess int
@@ -117,7 +114,27 @@ type keyHistory struct {
 	tombstoneSize int
 }
 
+// runPart collects Span from its start, with a view of its own, and leaves the rest in Span.
+func (g *gc) runPart(ctx context.Context, e *Engine) error {
+	g.v = e.View()
+	defer g.v.Close()
+	it, err := g.v.filtered(g.Span, g.From, g.To)
+	if err != nil {
+		return err
+	}
+	g.it, g.b = uncached(it), e.NewBatch()
+	g.key, g.history = g.key[:0], keyHistory{}
+	g.weight, g.overdrawn = 0, false
+	err = errors.Join(g.run(ctx), g.it.Close())
+	g.b.Close()
+	if g.weight > 0 {
+		e.reclaimer.noteDeleted(g.weight)
+	}
+	return err
+}
+
 func (g *gc) run(ctx context.Context) error {
+	rest := g.Span.End
 	for ok, steps := g.it.First(), 0; ok; steps++ {
 		if steps%gcPaceSteps == 0 {
 			if err := g.pace(ctx); err != nil {
@@ -125,6 +142,10 @@ func (g *gc) run(ctx context.Context) error {
 			}
 		}
 		key, rev, valid := splitVersionKey(g.it.Key())
+		if valid && g.overdrawn && !bytes.Equal(key, g.key) {
+			rest = bytes.Clone(key)
+			break
+		}
 		switch {
 		case !valid:
 			return g.v.e.corrupt("bad version key %x", g.it.Key())
@@ -144,7 +165,8 @@ func (g *gc) run(ctx context.Context) error {
 	if err := g.finishKey(); err != nil {
 		return err
 	}
-	return g.b.Commit(false)
+	g.Span.Start = rest
+	return g.commit()
 }
 
 // visit handles the iterator's version.
@@ -261,9 +283,18 @@ func (g *gc) commitIfFull() error {
 	if g.b.Len() <= gcBatchBytes.Get() {
 		return nil
 	}
+	return g.commit()
+}
+
+func (g *gc) commit() error {
+	e := g.v.e
+	if !batchOf(g.b).Empty() {
+		e.reclaimer.collectedBytes.Add(int64(g.b.Len()))
+	}
 	err := g.b.Commit(false)
 	g.b.Close()
-	g.b = g.v.e.NewBatch()
+	g.b = e.NewBatch()
+	g.overdrawn = e.reclaimer.collectionsOverdrawn()
 	return err
 }
 

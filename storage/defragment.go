@@ -39,11 +39,7 @@ func (r *reclaimer) request() *defragmentation {
 	}
 	d := r.pending
 	r.mu.Unlock()
-	select {
-	case r.requested <- struct{}{}:
-	default:
-	}
-	r.e.wake(&r.job)
+	r.wakeNow()
 	return d
 }
 
@@ -60,7 +56,7 @@ var stepsPerSlab = threshold.New("storage.stepsPerSlab", 4, 4)
 // defragment takes steps until no span has garbage. Concurrent writes can make garbage faster than that, so it leaves
 // alone the spans that it has cleaned, and takes at most stepsPerSlab steps for each slab.
 func (r *reclaimer) defragment(ctx context.Context) error {
-	if err := r.flush(); err != nil {
+	if err := r.emptyWAL(); err != nil {
 		return err
 	}
 	s, sp, err := r.survey(ctx)
@@ -81,6 +77,12 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 			return errors.Join(incomplete, s.checkFit(d, sp))
 		case stepsLeft == 0:
 			return errGarbageRemains
+		case sp.retained && r.e.FilesRetained():
+			return errFilesRetained
+		case sp.retained:
+			if !pause(ctx, probePauseMin) {
+				return ctx.Err()
+			}
 		case st.futileAfter(previous):
 			incomplete = errNothingFreed
 			d.skip = append(d.skip, st.keys())
@@ -89,7 +91,7 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 				return ctx.Err()
 			}
 		default:
-			if finished, err = r.take(ctx, st); err != nil {
+			if finished, err = r.take(ctx, st, sp); err != nil {
 				return err
 			}
 		}

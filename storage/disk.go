@@ -16,6 +16,7 @@ import (
 //   - If a table could not be written, there is a pause before the next one. Pebble itself would retry at
 //     once, forever.
 //   - What was synced is recorded in the checksum file.
+//   - A WAL takes no space before it is written, and is not reused on a tight disk.
 //   - A blob file is retried like a table (tablefile.go).
 //   - A write error on any other file fails the engine, and is hidden from Pebble. Pebble would
 //     panic or call Fatalf with its locks held, and could then neither continue nor be closed.
@@ -32,6 +33,7 @@ type disk struct {
 	misses    missGuesser
 	reads     prometheus.Histogram
 	opened    atomic.Bool // e.db is set
+	tight     atomic.Bool // at the last measurement; see diskSpace
 	measuring job
 	presence  presence
 
@@ -97,10 +99,16 @@ func (d *disk) Create(path string, category vfs.DiskWriteCategory) (vfs.File, er
 	return d.createCritical(d.PathBase(path), func() (vfs.File, error) { return d.FS.Create(path, category) })
 }
 
-// ReuseForWrite implements vfs.FS. Pebble uses it for WALs only.
+// ReuseForWrite implements vfs.FS. Pebble uses it for WALs only. A reused file syncs faster, but keeps its old size.
 func (d *disk) ReuseForWrite(oldpath, path string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	return d.createCritical(d.PathBase(path), func() (vfs.File, error) {
-		return d.FS.ReuseForWrite(oldpath, path, category)
+		if !d.tight.Load() {
+			return d.FS.ReuseForWrite(oldpath, path, category)
+		}
+		if err := d.FS.Remove(oldpath); err != nil {
+			return nil, err
+		}
+		return d.FS.Create(path, category)
 	})
 }
 
@@ -182,6 +190,10 @@ func (f *criticalFile) Write(p []byte) (int, error) {
 	f.d.critical(func() error { _, err := f.File.Write(p); return err })
 	return len(p), nil
 }
+
+// Preallocate implements vfs.File, and does nothing. Pebble would take 110% of a memtable for each WAL, however little it
+// writes there, and no file's size would show that.
+func (f *criticalFile) Preallocate(_, _ int64) error { return nil }
 
 // Sync implements vfs.File.
 func (f *criticalFile) Sync() error { return f.sync(f.File.Sync) }

@@ -43,6 +43,7 @@
 //	load.go       the first data of a new engine, for many ranges at once
 //	collect.go    removal of old versions; spandelete.go: deletion of whole spans
 //	reclaim.go    the job that frees their space; garbage.go finds it, and rewrite.go frees it
+//	space.go      the free space of the disk; deletion.go: the part of it that deleting the data needs
 //	open.go       how an engine is opened and closed; options.go: Pebble's options, with reasons
 //	failure.go    how an engine fails; disk.go: the file system that Pebble sees
 //	read_error.go tables that cannot be read; damage.go: the repair of corrupt blocks

@@ -66,7 +66,7 @@ func (e *Engine) eventListener() *pebble.EventListener {
 			e.rare.Error("storage engine background job failed; will retry", zap.Error(err))
 		},
 		FlushEnd: func(i pebble.FlushInfo) {
-			e.reclaimer.wake() // also after a flush of nothing, with which a full node asks for a survey
+			e.reclaimer.wake()
 			if i.Err == nil {
 				e.disk.written()
 				e.disk.tablesChanged()

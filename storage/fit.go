@@ -32,6 +32,10 @@ const (
 	// tablesPerFlush keeps the number of files low. The tables of a load in key order reach the last level unchanged, each
 	// with its own blob file. With the default memtable, 4,096 open files then hold 16 GiB.
 	tablesPerFlush = 8
+
+	// The MANIFEST is rewritten when it exceeds 1/manifestShare of the capacity, because nothing else frees its space.
+	manifestShare    = 512
+	manifestBytesMin = 256 << 10
 )
 
 // capacity returns the size of the disk, or twice the quota if that is less, because the quota limits only the data.
@@ -65,6 +69,7 @@ func fitTables(o *pebble.Options, capacity int64) {
 		o.TargetFileSizes[level] = max(table<<level, flushedTable)
 	}
 	o.FlushSplitBytes = o.TargetFileSizes[0]
+	o.MaxManifestFileSize = min(o.MaxManifestFileSize, max(capacity/manifestShare, manifestBytesMin))
 }
 
 // ingestTableBytes returns the size of the tables of a snapshot or a restore. A full node has to be able to rewrite one.

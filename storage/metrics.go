@@ -238,6 +238,8 @@ func newCollector(e *Engine, name string) *collector {
 		func(*Metrics) float64 { return float64(e.reclaimer.garbageBytes.Load()) })
 	add(gauge, "excess_garbage_bytes", "Estimated garbage beyond what the engine allows, and is therefore freeing, in bytes.",
 		func(*Metrics) float64 { return float64(e.reclaimer.excessBytes.Load()) })
+	add(gauge, "deletion_cost_bytes", "Estimated disk space that deleting all keys would take, and that is reserved for it, in bytes.",
+		func(*Metrics) float64 { return float64(e.Deletion.Bytes()) })
 	add(counter, "ingested_bytes_total", "Bytes ingested from snapshots.", func(m *Metrics) float64 { return float64(m.IngestedBytes) })
 	add(gauge, "l0_files", "Tables in level 0.", func(m *Metrics) float64 { return float64(m.L0Files) })
 	add(gauge, "l0_sublevels", "Sublevels of level 0.", func(m *Metrics) float64 { return float64(m.L0Sublevels) })

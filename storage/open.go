@@ -31,6 +31,8 @@ type Engine struct {
 	Progress Progress
 	// Damage tracks the corrupt blocks that the engine survives.
 	Damage *Damage
+	// Deletion estimates the disk space that deleting all keys would take.
+	Deletion *Deletion
 
 	// IO has the latency of the disk, and the budget for background work on it.
 	IO *diskio.Disk
@@ -100,6 +102,7 @@ func Open(cfg Config) (*Engine, error) {
 	e.log = cfg.Logger.With(zap.String("engine", cfg.Name), zap.String("dir", cfg.Dir))
 	e.Format = &Format{e: e, raising: make(chan struct{}, 1)}
 	e.Damage = newDamage(e)
+	e.Deletion = newDeletion(e)
 	e.rare = seldom(e.log)
 	e.index = newKeyIndex(cfg.CacheBytes / indexCacheShare)
 	e.filling.run, e.tidying.run = e.fillIndex, e.tidyIndex
@@ -122,7 +125,7 @@ func Open(cfg Config) (*Engine, error) {
 	if err != nil {
 		return nil, errors.Join(openError(e.dir, cmp.Or(e.Err(), err)), lock.Close())
 	}
-	e.capacity = cfg.capacity(e.DiskFree)
+	e.capacity = cfg.capacity(e.fileSystemFree)
 	cfg.fitMemTable(e.capacity)
 	e.disk = newDisk(e, sums)
 	e.disk.reads = newReadHistogram(cfg.Name)
@@ -233,6 +236,11 @@ func (e *Engine) start(creating bool) error {
 		return err
 	}
 	e.Format.smallBlobs.Store(len(smallBlobs) > 0)
+	deletionReserve, _, err := e.GetNodeValue(deletionReserveName)
+	if err != nil {
+		return err
+	}
+	e.Deletion.reserved.Store(len(deletionReserve) > 0)
 	return e.fs.RemoveAll(e.importRoot())
 }
 
@@ -310,16 +318,6 @@ func (e *Engine) get(key []byte) ([]byte, bool, error) {
 	}
 	out := append([]byte{}, v...)
 	return out, true, closer.Close()
-}
-
-// DiskFree returns the free and the total bytes of the data directory's file system. As in df, what is kept
-// for root or for others is in neither.
-func (e *Engine) DiskFree() (free, total uint64, err error) {
-	if e.diskFree != nil {
-		return e.diskFree()
-	}
-	u, err := e.fs.GetDiskUsage(e.dir)
-	return u.AvailBytes, u.AvailBytes + u.UsedBytes, err
 }
 
 // Flush writes the memtables to tables. It waits until that is done, or until the engine fails or closes, because Pebble

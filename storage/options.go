@@ -17,6 +17,8 @@ import (
 const (
 	defaultCacheBytes    = 256 << 20
 	defaultMemTableBytes = 64 << 20
+	// memTablesMax lets three full memtables wait for a slow flush before writers stall.
+	memTablesMax = 4
 	// bloomBits is the number of bits per key. 10 bits give about 1 % of false positives and cost 1.25 bytes
 	// of cache per key.
 	bloomBits = 10
@@ -92,9 +94,8 @@ func newOptions(e *Engine, cfg Config) *pebble.Options {
 		// that they need.
 		BlockPropertyCollectors: cockroachkvs.BlockPropertyCollectors,
 
-		MemTableSize: cfg.MemTableBytes,
-		// Three full memtables may wait for a slow flush before writers stall.
-		MemTableStopWritesThreshold: 4,
+		MemTableSize:                cfg.MemTableBytes,
+		MemTableStopWritesThreshold: memTablesMax,
 		// Reads search every sublevel of L0, so there should be few. Writers are stalled long before reads
 		// become too slow.
 		L0CompactionThreshold: 2,

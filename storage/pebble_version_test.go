@@ -25,7 +25,8 @@ damage_locate.go
   - seekEdges reads the same blocks as exciseTable, and as the overlap check of an ingest.
   - Each read is one block with a masked CRC-32C, or the footer. checkTable lists all kinds of blocks.
   - A corrupt footer of a blob file causes a panic.
-disk.go, events.go
+disk.go, events.go, reclaim_wal.go
+  - Each flush takes the oldest of at most MemTableStopWritesThreshold+1 recycled WALs. ReuseForWrite may create a new file.
   - The directory changes only through the methods that disk overrides, so a frozen one keeps its MANIFEST and tables.
   - Failed flushes and compactions are retried at once. Logger.Fatalf need not return.
 records.go, dir.go

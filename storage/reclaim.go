@@ -31,6 +31,10 @@ const (
 	stepTimeout = time.Minute
 	// estimateTimeout limits the wait for Pebble's estimates of what new tables delete. They usually take milliseconds.
 	estimateTimeout = 10 * time.Second
+	// removalTimeout limits the wait for Pebble to delete the files that a step has replaced.
+	removalTimeout = time.Second
+	// roomDrift is the change of the room, as a divisor, that is worth another survey.
+	roomDrift = 8
 )
 
 // reclaimer is the job that frees disk space. It repeats these steps until nothing is due:
@@ -38,9 +42,10 @@ const (
 //  1. Flush the memtable if it deletes much, because tables and blob files keep that data until then.
 //  2. Survey the garbage (garbage.go), and compare it with the space that is left (reclaim_plan.go).
 //  3. Rewrite the span that frees the most for what it copies, within the spare space (rewrite.go).
+//  4. Check that the disk has gained that space (reclaim_retained.go).
 //
-// A defragmentation does the same, but allows almost no garbage, and does not pause. Flushes, compactions, deletions and
-// repairs wake the job.
+// On a full node it also empties the WALs (reclaim_wal.go). A defragmentation does the same, but allows almost no garbage,
+// and does not pause. Flushes, compactions, deletions, repairs and changes of the free space wake the job.
 type reclaimer struct {
 	job
 	e        *Engine
@@ -51,19 +56,25 @@ type reclaimer struct {
 	requested chan struct{} // ends a pause
 	// These are from the last survey. garbageBytes leaves out what a step has freed since.
 	garbageBytes, excessBytes atomic.Int64
+	// collectedBytes is the size of the deletions that collections have written to a tight disk since they last waited.
+	collectedBytes atomic.Int64
+	followedRoom   atomic.Int64 // when follow last woke the job
+	retention      retentionDetector
 
 	// Only the job's goroutine uses these.
-	surveyor surveyor
-	pause    time.Duration // before the next survey
-	short    bool          // of space, at the last survey
-	flushed  time.Time
-	last     *step // the previous step in the background
+	surveyor       surveyor
+	pause          time.Duration // before the next survey
+	short          bool          // of space, at the last survey
+	flushed        time.Time
+	writtenAtFlush uint64
+	last           *step // the previous step in the background
 	// avoided are the spans in which steps have failed or freed nothing, and avoidedSince is the time of the last one.
 	avoided      []pebble.KeyRange
 	avoidedSince time.Time
 
 	mu      sync.Mutex
 	pending *defragmentation // guarded by mu: requested, and not yet begun
+	idle    chan struct{}    // guarded by mu: collections wait until it is closed; nil if none do
 }
 
 func newReclaimer(e *Engine, manual bool) *reclaimer {
@@ -79,6 +90,32 @@ func newReclaimer(e *Engine, manual bool) *reclaimer {
 func (r *reclaimer) wake() {
 	if r.e.started.Load() && !r.manual {
 		r.e.wake(&r.job)
+	}
+}
+
+// wakeNow makes the job run without its pause.
+func (r *reclaimer) wakeNow() {
+	select {
+	case r.requested <- struct{}{}:
+	default:
+	}
+	r.e.wake(&r.job)
+}
+
+// follow wakes the job if a new measurement of the room may change what is due.
+func (r *reclaimer) follow(room int64) {
+	last := r.followedRoom.Load()
+	change := max(room-last, last-room)
+	significant := max(last/roomDrift, leastGain(r.e.memTableBytes(), true))
+	if retention := r.retention.active(); retention != nil {
+		significant = retention.bytes / 2 // their space may have arrived
+		if time.Now().After(retention.probeAt) {
+			significant = 0
+		}
+	}
+	if room < 0 || change >= significant {
+		r.followedRoom.Store(room)
+		r.wake()
 	}
 }
 
@@ -119,6 +156,9 @@ func (r *reclaimer) next(ctx context.Context) {
 	if d != nil {
 		d.err = r.defragment(ctx)
 		close(d.done)
+		if r.collectionsWait() {
+			r.wake()
+		}
 		return
 	}
 	if err := r.advance(ctx); err != nil && ctx.Err() == nil {
@@ -132,12 +172,17 @@ var errNothingFreed = errors.New("rewriting a span has freed nothing")
 
 // advance takes the next step of the background work, if one is due.
 func (r *reclaimer) advance(ctx context.Context) error {
+	collectionsWait := r.collectionsWait() // if they begin to wait later, the survey may miss their deletions
 	if err := r.flushIfDue(); err != nil {
 		return err
 	}
 	s, sp, err := r.survey(ctx)
 	if err != nil {
 		return err
+	}
+	if r.walIsGarbage(sp) {
+		r.wake()
+		return r.emptyWAL()
 	}
 	if time.Since(r.avoidedSince) >= avoidFor {
 		r.avoided = nil
@@ -147,9 +192,19 @@ func (r *reclaimer) advance(ctx context.Context) error {
 	st := s.plan(d, sp)
 	previous := r.last
 	r.last = nil
+	stalled := sp.blocked() || sp.retained
+	idle := st == nil && !stalled
+	// While steps cannot free anything, further deletions may use only half of the reserve.
+	if collectionsWait && (idle || stalled && sp.free >= sp.reserve/2) {
+		r.resumeCollections()
+	}
+	if idle {
+		r.retention.noteIdle()
+	}
+	done := st == nil && len(r.avoided) == 0 && !r.collectionsWait()
 	switch {
-	case st == nil && len(r.avoided) == 0:
-		return nil
+	case done || sp.retained:
+		return nil // follow wakes the job for a probe
 	case st == nil || sp.blocked():
 		r.wake() // neither the end of avoidFor nor the closing of a view does
 		return nil
@@ -159,7 +214,7 @@ func (r *reclaimer) advance(ctx context.Context) error {
 	}
 
 	began := time.Now()
-	finished, err := r.take(ctx, st)
+	finished, err := r.take(ctx, st, sp)
 	if err != nil {
 		r.avoid(st)
 		return err
@@ -193,11 +248,11 @@ func (st *step) futileAfter(previous *step) bool {
 }
 
 func (r *reclaimer) flushIfDue() error {
-	least := leastGain(int64(optionsOf(r.e).MemTableSize), r.short)
+	least := leastGain(r.e.memTableBytes(), r.short)
 	switch {
 	case r.unflushed.Load() < least:
 		return nil
-	case !r.short && time.Since(r.flushed) < flushPause:
+	case !r.short && time.Since(r.flushed) < flushPause && !r.collectionsWait():
 		r.wake()
 		return nil
 	}
@@ -207,6 +262,7 @@ func (r *reclaimer) flushIfDue() error {
 func (r *reclaimer) flush() error {
 	r.unflushed.Store(0)
 	r.flushed = time.Now()
+	r.writtenAtFlush = r.e.Written()
 	return r.e.Flush()
 }
 
@@ -225,13 +281,14 @@ func (r *reclaimer) survey(ctx context.Context) (*survey, space, error) {
 	}
 	r.e.Damage.forget(slices.DeleteFunc(repaired, func(name string) bool { return s.obsoleteFiles[name] }))
 	sp := r.e.measureSpace(s)
+	r.retention.restrict(r.e, &sp)
 	if r.e.Damage.pendingBlobs() {
 		s.dropSeparatedGarbage()
 	}
 
 	r.garbageBytes.Store(sp.garbage)
 	r.excessBytes.Store(max(sp.garbage-max(sp.allowance(), 0), 0))
-	r.rewriter.setRoom(min(sp.spare, sp.room))
+	r.rewriter.setRoom(min(sp.spare, sp.room) >> sp.stepHalvings)
 	r.short = sp.short()
 	r.pause = surveyPause
 	if r.short {
@@ -249,7 +306,14 @@ func (s *survey) dropSeparatedGarbage() {
 }
 
 // take runs a step. It is not finished, without an error, if Pebble did not complete it in time.
-func (r *reclaimer) take(ctx context.Context, st *step) (finished bool, err error) {
+func (r *reclaimer) take(ctx context.Context, st *step, sp space) (finished bool, err error) {
+	if sp.limitedByDisk {
+		before := r.e.measureUsage()
+		defer func() {
+			r.awaitRemovals(ctx)
+			r.retention.judge(before, r.e.measureUsage(), leastGain(sp.memTable, true))
+		}()
+	}
 	limited, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	r.unflushed.Store(0) // a step begins with a flush
@@ -263,4 +327,14 @@ func (r *reclaimer) take(ctx context.Context, st *step) (finished bool, err erro
 	// The next survey comes only after a rest.
 	r.garbageBytes.Store(max(r.garbageBytes.Load()-st.garbage, 0))
 	return true, nil
+}
+
+// awaitRemovals waits until Pebble has deleted the files that nothing needs, which it does in the background.
+func (r *reclaimer) awaitRemovals(ctx context.Context) {
+	for wait := time.Millisecond; wait < removalTimeout/2; wait *= 2 {
+		m := r.e.db.Metrics()
+		if m.Table.ObsoleteCount == 0 && m.BlobFiles.ObsoleteCount == 0 || !pause(ctx, wait) {
+			return
+		}
+	}
 }

@@ -1,11 +1,9 @@
 package storage
 
 import (
-	"math"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 )
 
 // These are ratios of garbage to live data. Freeing one byte at a ratio of r copies 1/r bytes.
@@ -37,9 +35,6 @@ func leastGain(memTable int64, spaceNeeded bool) int64 {
 	return memTable / cheapStepDivisor
 }
 
-// unlimited is the room on a disk of unknown size without a quota. Adding sizes to it does not overflow.
-const unlimited = math.MaxInt64 / 4
-
 // space says how much garbage an engine has, and how much it can afford. All sizes are bytes on the disk.
 type space struct {
 	memTable int64
@@ -47,30 +42,30 @@ type space struct {
 	garbage  int64
 	// room is what can be added until the node counts as full, within disk and quota. It is negative on a full node.
 	room int64
-	// spare is what a rewrite may take for its new files. Even a full node has some.
-	spare int64
-	free  int64 // on the disk
+	// limitedByDisk is false if the quota leaves less room than the disk, or if the disk's size is unknown.
+	limitedByDisk        bool
+	spare, free, reserve int64 // see diskSpace
 	// pinned is what will be freed anyway: files that open views keep on the disk, or that running compactions replace.
 	pinned int64
+
+	// retained forbids steps for now, because the last one has freed nothing; see retentionDetector.
+	retained     bool
+	stepHalvings int
 }
 
 // measureSpace compares a survey with the disk and the quota.
 func (e *Engine) measureSpace(s *survey) space {
 	m := e.db.Metrics()
-	sp := space{memTable: int64(optionsOf(e).MemTableSize), room: unlimited, spare: unlimited, free: unlimited}
+	disk := e.measureDisk()
+	sp := space{memTable: e.memTableBytes(), spare: disk.spare, free: disk.free, reserve: disk.reserve}
 	sp.live, sp.garbage = s.sum(func(s *slab) bool { return !s.local() })
 	// Pebble's metrics leave out the blob files that views pin.
 	total := m.Total()
 	liveFiles := total.TablesSize - int64(total.VirtualTablesSize) + int64(m.Table.BackingTableSize+m.BlobFiles.LiveSize)
 	sp.pinned = max(e.disk.sums.tableBytes()-liveFiles, 0)
-	if free, capacity, err := e.DiskFree(); err == nil && capacity > 0 {
-		sp.room = int64(free) + sp.pinned - int64(diskio.FreeToResume(capacity))
-		sp.spare = diskio.Spare(free, capacity)
-		sp.free = int64(free)
-	}
-	if e.quotaBytes > 0 {
-		sp.room = min(sp.room, diskio.DataToResume(e.quotaBytes)-e.dataBytes(m))
-	}
+	quotaRoom := e.quotaRoom()
+	sp.room = min(disk.room+sp.pinned, quotaRoom)
+	sp.limitedByDisk = disk.room < quotaRoom
 	return sp
 }
 
@@ -90,7 +85,9 @@ func (sp space) urgent() bool {
 }
 
 // stepBytes returns how much one step may copy. The other half of the spare space is for flushes and compactions.
-func (sp space) stepBytes() int64 { return min(sp.spare/2, stepMemTables*sp.memTable) }
+func (sp space) stepBytes() int64 {
+	return min(sp.spare/2, stepMemTables*sp.memTable) >> sp.stepHalvings
+}
 
 // fits reports whether a slab can be rewritten without a risk of running out of disk space, which would stop the node. Tables
 // are sized so that they fit (fit.go), unless an earlier release wrote them, or other files have taken the reserve.
@@ -110,10 +107,13 @@ type demand struct {
 
 // demand returns the demand of the background work.
 func (sp space) demand() demand {
+	d := demand{ratio: cheapRatio, garbageBytes: leastGain(sp.memTable, false), local: sp.short()}
 	if sp.garbage > sp.allowance() {
-		return demand{ratio: cleanRatio, garbageBytes: leastGain(sp.memTable, sp.short()), local: sp.short()}
+		d.ratio = cleanRatio
+		d.garbageBytes = leastGain(sp.memTable, sp.short())
 	}
-	return demand{ratio: cheapRatio, garbageBytes: leastGain(sp.memTable, false), local: sp.short()}
+	d.garbageBytes >>= sp.stepHalvings
+	return d
 }
 
 func (d demand) accepts(s *slab) bool {

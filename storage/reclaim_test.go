@@ -30,6 +30,8 @@ type tightStore struct {
 	mem      *vfs.MemFS
 	capacity int64        // of the disk; 0: unknown
 	peak     atomic.Int64 // of the bytes on the disk
+	foreign  atomic.Int64 // the bytes of other programs' files, and of deleted files that a snapshot retains
+	snapshot sync.Map     // the sizes of the files in a snapshot of the file system, by path
 	warnings *observer.ObservedLogs
 
 	noise     []byte
@@ -49,6 +51,9 @@ func withTightStore(t *testing.T, capacity, quota int64, test func(t *testing.T,
 		measured := errorfs.Wrap(s.mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpFileSyncData && isTable(op.Path) {
 				s.usedBytes()
+			}
+			if size, retained := s.snapshot.Load(op.Path); retained && op.Kind == errorfs.OpRemove {
+				s.foreign.Add(size.(int64))
 			}
 			return nil
 		}))
@@ -72,6 +77,7 @@ func withTightStore(t *testing.T, capacity, quota int64, test func(t *testing.T,
 }
 
 func (s *tightStore) usedBytes() (used int64) {
+	used = s.foreign.Load()
 	names, _ := s.mem.List("data") // Open has not created it yet
 	for _, name := range names {
 		if info, err := s.mem.Stat("data/" + name); err == nil {

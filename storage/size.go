@@ -15,9 +15,8 @@ func (e *Engine) Size() (total, inUse int64) {
 
 // DataBytes returns the size of the replicated data. What no table has yet is half of the engine's log: it
 // was written there as an entry of a Raft log, and again when that was applied.
-func (e *Engine) DataBytes() int64 { return e.dataBytes(e.db.Metrics()) }
-
-func (e *Engine) dataBytes(m *pebble.Metrics) int64 {
+func (e *Engine) DataBytes() int64 {
+	m := e.db.Metrics()
 	// The local keys have no separated values, so this estimate is not inflated (see SpanBytes).
 	local, err := e.db.EstimateDiskUsage(localKeys.Start, localKeys.End)
 	if err != nil {

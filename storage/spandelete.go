@@ -10,8 +10,12 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// spanDeleteChunkBytes is the size up to which a batch of tombstones may grow.
-const spanDeleteChunkBytes = 4 << 20
+// A batch of tombstones grows to spanDeleteChunkBytes, or to a memtable's size over spanDeleteChunkDivisor. Pebble would
+// give a much larger one a memtable and a WAL of its own, for which a small disk has no space.
+const (
+	spanDeleteChunkBytes   = 4 << 20
+	spanDeleteChunkDivisor = 8
+)
 
 // SpanDelete deletes all live keys in a span of user keys.
 type SpanDelete struct {
@@ -73,19 +77,38 @@ type LeasedKey struct {
 // If a crash prevents that, the same call completes the deletion with the same result. It recognizes its own
 // tombstones by their revision.
 func (e *Engine) DeleteSpan(d SpanDelete, last *Batch) (SpanDeleted, error) {
-	return e.deleteSpan(d, last, spanDeleteChunkBytes)
+	return e.deleteSpan(d, last, int(min(spanDeleteChunkBytes, e.memTableBytes()/spanDeleteChunkDivisor)))
 }
 
 // errEnough ends a scan early.
 var errEnough = errors.New("enough")
 
-func (e *Engine) deleteSpan(d SpanDelete, last *Batch, chunk int) (out SpanDeleted, err error) {
+func (e *Engine) deleteSpan(d SpanDelete, last *Batch, chunk int) (SpanDeleted, error) {
+	out := SpanDeleted{Next: d.Span.Start}
+	for rest := d.Span; ; {
+		var err error
+		if rest.Start, err = e.deleteChunk(&d, rest, &out, last, chunk); rest.Start == nil || err != nil {
+			return out, err
+		}
+		// The WALs of all memtables together would exceed the reserve of a small disk.
+		if e.measureDisk().tight {
+			if err := e.Flush(); err != nil {
+				return out, err
+			}
+		}
+	}
+}
+
+// deleteChunk writes one batch of tombstones from the start of a span, and adds its keys to out. It returns the key at
+// which to continue, or nil if it has added the batch to last.
+//
+// Each chunk has its own view. One for all would keep every table that compactions merge the tombstones into.
+func (e *Engine) deleteChunk(d *SpanDelete, span ids.Span, out *SpanDeleted, last *Batch, chunk int) (resume []byte, err error) {
 	view := e.View()
 	defer view.Close()
 	b := e.NewBatch()
-	defer func() { b.Close() }()
+	defer b.Close()
 	var key, record []byte
-	out.Next = d.Span.Start
 	done := func(user []byte) error {
 		out.Keys++
 		out.Next = append(append(out.Next[:0:0], user...), 0)
@@ -94,7 +117,7 @@ func (e *Engine) deleteSpan(d SpanDelete, last *Batch, chunk int) (out SpanDelet
 		}
 		return nil
 	}
-	err = view.newest(d.Span, func(user []byte, rev ids.Revision, old []byte) error {
+	err = view.newest(span, func(user []byte, rev ids.Revision, old []byte) error {
 		switch {
 		case rev > d.At || rev == d.At && !isTombstone(old):
 			return fmt.Errorf("%s has revision %d, above its deletion at %d", ids.KeyString(user), rev, d.At)
@@ -113,13 +136,9 @@ func (e *Engine) deleteSpan(d SpanDelete, last *Batch, chunk int) (out SpanDelet
 		if skip, err := d.skips(view, user, rev, old, &was); skip || err != nil {
 			return err
 		}
-		if b.Len() >= chunk {
-			last.untrack(d.Span, b)
-			if err := b.Commit(false); err != nil {
-				return err
-			}
-			b.Close()
-			b = e.NewBatch()
+		if b.Len() >= chunk && !batchOf(b).Empty() {
+			resume = bytes.Clone(user)
+			return errEnough
 		}
 		key = appendVersionKey(key[:0], user, d.At)
 		tombstone := Version{Mod: d.At, Tombstone: true, Op: d.Op + uint32(out.Keys)}
@@ -137,9 +156,13 @@ func (e *Engine) deleteSpan(d SpanDelete, last *Batch, chunk int) (out SpanDelet
 		return done(user)
 	})
 	if err != nil && !errors.Is(err, errEnough) {
-		return out, err
+		return nil, err
 	}
-	return out, last.absorb(b)
+	if resume == nil {
+		return nil, last.absorb(b)
+	}
+	last.untrack(d.Span, b)
+	return resume, b.Commit(false)
 }
 
 // absorb appends the content of another batch.

@@ -27,6 +27,8 @@ type tableSummary struct {
 	// depend on those.
 	estimated     bool
 	hasTombstones bool
+	keyBytes      int64 // before compression
+	deletions     int64 // the records that are Pebble's tombstones
 	// These are Pebble's estimates of what the point and the range tombstones delete.
 	pointEstimate, rangeEstimate float64
 }
@@ -87,6 +89,8 @@ func summarizeTables(e *Engine) (tables []tableSummary, pin io.Closer, err error
 			if t.estimated {
 				t.rawBytes = int64(m.Stats.RawKeySize + m.Stats.RawValueSize)
 				t.records = int64(m.Stats.NumEntries)
+				t.keyBytes = int64(m.Stats.RawKeySize)
+				t.deletions = int64(m.Stats.NumDeletions)
 				t.hasTombstones = m.Stats.NumDeletions > 0
 				t.pointEstimate = float64(m.Stats.PointDeletionsBytesEstimate)
 				t.rangeEstimate = float64(m.Stats.RangeDeletionsBytesEstimate)

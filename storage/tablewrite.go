@@ -58,6 +58,7 @@ const depthEvery = 100 * time.Millisecond
 
 // tablesChanged is called by Pebble, with its lock held.
 func (d *disk) tablesChanged() {
+	d.e.Deletion.stale.Store(true)
 	if d.opened.Load() {
 		d.e.wake(&d.measuring)
 	}
