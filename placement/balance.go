@@ -260,7 +260,7 @@ func fillRange(r *balancer.Range, rs *rangeReport, now time.Duration) {
 	}
 	r.HotKey, r.Leases, r.Unmeasured = p.GetHotKey(), p.GetLeases(), p.GetUnmeasured() || !rs.describes(r.Desc)
 	r.History, r.LeasedBytes = p.GetHistory(), p.GetLeasedBytes()
-	r.StoredBytes = p.GetStoredBytes()
+	r.StoredBytes, r.DeletionBytes = p.GetStoredBytes(), p.GetDeletionBytes()
 	r.CaughtUp = slices.Grow(r.CaughtUp, len(p.GetCaughtUp()))
 	for _, n := range p.GetCaughtUp() {
 		r.CaughtUp = append(r.CaughtUp, ids.NodeID(n))

@@ -23,7 +23,7 @@ func (c *Client) RequireFeatures(ctx context.Context, features ...string) error 
 }
 
 // FinishUpgrade enables the features of this release. From then on, no node of an older release can rejoin. It fails
-// (FailedPrecondition) if a node is unreachable, or runs an older release.
+// (FailedPrecondition) if a node is unreachable, runs an older release, or lacks disk space.
 func (c *Client) FinishUpgrade(ctx context.Context) error {
 	call := &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_FinishUpgrade{FinishUpgrade: &pontoonpb.FinishUpgrade{}}}
 	if _, err := c.call(ctx, call, true); err != nil {

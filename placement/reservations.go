@@ -88,7 +88,7 @@ func (s *reports) followCopies(c *balancer.Cluster) {
 			}
 			st.reserved.endAll()
 			for _, r := range inFlight[n.ID] {
-				st.reserved.set(r.Desc.ID, size(r))
+				st.reserved.set(r.Desc.ID, size(r)+n.DeletionReserve(r))
 			}
 			n.Reserved = max(n.Reserved, st.reserved.bytes)
 		}
@@ -108,16 +108,20 @@ func (s *reports) reserveLocked(step balancer.Step, set *balancer.Settings) (ref
 	if n == nil || r == nil || r.resized || !n.reserved.followed() {
 		return "waiting: the range's size or the target's free space has not been reported yet"
 	}
-	copied := balancer.Range{Bytes: r.report.GetBytes(), StoredBytes: r.report.GetStoredBytes(), Unmeasured: r.report.GetUnmeasured()}
-	needed := n.reserved.bytes + copied.Stored()
+	target := balancer.Node{CapacityBytes: n.report.GetCapacityBytes(), DiskBytes: n.report.GetDiskBytes()}
+	bytes := target.SpaceFor(&balancer.Range{
+		Bytes: r.report.GetBytes(), Unmeasured: r.report.GetUnmeasured(),
+		StoredBytes: r.report.GetStoredBytes(), DeletionBytes: r.report.GetDeletionBytes(),
+	})
+	needed := n.reserved.bytes + bytes
 	if n.report.GetFull() || float64(needed) > space.Room(n.report.GetCapacityBytes(), n.report.GetFreeBytes(), set.FreeMin) {
 		return "waiting: the target has too little disk space beside its other copies"
 	}
-	n.reserved.set(step.Range, copied.Stored())
+	n.reserved.set(step.Range, bytes)
 	return ""
 }
 
 // missingFor returns the free space that a node lacks for an operator's move of a range, or 0.
 func missingFor(c *balancer.Cluster, r *balancer.Range, to *balancer.Node) uint64 {
-	return uint64(max(float64(r.Stored())-space.Room(to.CapacityBytes, to.FreeBytes, c.Settings.Effective().FreeMin), 0))
+	return uint64(max(float64(to.SpaceFor(r))-space.Room(to.CapacityBytes, to.FreeBytes, c.Settings.Effective().FreeMin), 0))
 }

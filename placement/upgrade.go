@@ -3,9 +3,11 @@ package placement
 import (
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/internal/space"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
@@ -78,21 +80,25 @@ func (s *Service) mayFinish() error {
 	if why := s.whyUnfinished(); why != "" {
 		return status.Error(codes.FailedPrecondition, "pontoon: "+why)
 	}
+	if s.awaitsSpaceReports() {
+		return s.notLeader() // the client retries
+	}
 	return nil
 }
 
 // whyUnfinished returns why an upgrade cannot be finished now, and what to do about it. It is empty if all
-// nodes have just reported the features of this release.
+// nodes have just reported the features of this release, and none is known to lack the disk space for them.
 func (s *Service) whyUnfinished() string {
 	s.mu.Lock()
 	nodes := s.mu.catalog.Nodes()
+	freeMin := s.settings(s.mu.catalog).Effective().FreeMin
 	s.mu.Unlock()
 	now := s.cfg.Clock.Now()
 	s.reports.mu.Lock()
 	defer s.reports.mu.Unlock()
 	for _, n := range nodes {
-		if n.DiskID == 0 || n.State == pontoonpb.NodeState_NODE_GONE {
-			continue // it never came, or never comes back
+		if !takesPart(n) {
+			continue
 		}
 		r, known := s.reports.releaseLocked(n)
 		switch {
@@ -105,6 +111,34 @@ func (s *Service) whyUnfinished() string {
 		case !catalog.KnowsAll(r.features):
 			return fmt.Sprintf("node %v %s runs an earlier release: upgrade it first", n.ID, n.Name)
 		}
+		m := s.reports.lastLocked(n.ID)
+		if missing := space.MissingForReserve(m.GetCapacityBytes(), m.GetFreeBytes(), m.GetPendingReserveBytes(), freeMin); missing > 0 {
+			return fmt.Sprintf("node %v %s %s: %s", n.ID, n.Name, space.LacksReserve(missing), space.ReserveRemedy)
+		}
 	}
 	return ""
+}
+
+// awaitsSpaceReports reports whether a node has just started with this release, and has not said yet whether its cost of
+// deletion fits.
+func (s *Service) awaitsSpaceReports() bool {
+	s.mu.Lock()
+	nodes, reserved := s.mu.catalog.Nodes(), s.mu.catalog.Has(catalog.FeatureDeletionReserve)
+	s.mu.Unlock()
+	s.reports.mu.Lock()
+	defer s.reports.mu.Unlock()
+	return !reserved && slices.ContainsFunc(nodes, func(n catalog.Node) bool {
+		return takesPart(n) && !catalog.KnowsAll(s.reports.lastLocked(n.ID).GetFeatures())
+	})
+}
+
+// takesPart is false for a node that has never started, or never comes back.
+func takesPart(n catalog.Node) bool { return n.DiskID != 0 && n.State != pontoonpb.NodeState_NODE_GONE }
+
+// lastLocked returns a node's last report, or nil.
+func (s *reports) lastLocked(id ids.NodeID) *pontoonpb.NodeReport {
+	if n := s.nodes[id]; n != nil {
+		return n.report
+	}
+	return nil
 }

@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -41,6 +42,30 @@ func TestUpgradeSeesRestarts(t *testing.T) {
 		step.say(step.features)
 		if why := s.whyUnfinished(); (why == "") != step.ready {
 			t.Errorf("%s: %q", step.name, why)
+		}
+	}
+}
+
+// TestUpgradeNeedsSpace: an upgrade is not finished while a node's cost of deletion is unknown, or does not fit.
+func TestUpgradeNeedsSpace(t *testing.T) {
+	now := clock.NewVirtual(1, time.Hour)
+	s := &Service{cfg: withDeps(Config{Node: 1, Clock: now})}
+	s.mu.catalog = catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, DiskID: 7}}})
+	s.reports.forget()
+	s.reports.take(now.Now(), &pontoonpb.NodeReport{Node: 1, Whole: true})
+	s.reports.registering(now.Now(), &pontoonpb.NodeRecord{Id: 1, DiskId: 7, Features: catalog.Features()})
+	if !s.awaitsSpaceReports() {
+		t.Error("the report of the earlier release counts")
+	}
+	for pendingMiB, want := range map[uint64]string{300: "", 345: "needs 20.0 MiB more free disk space"} {
+		now.Jump(time.Millisecond)
+		s.reports.take(now.Now(), &pontoonpb.NodeReport{
+			Node: 1, Whole: true, Features: catalog.Features(),
+			CapacityBytes: 1000 << 20, FreeBytes: 400 << 20, PendingReserveBytes: pendingMiB << 20,
+		})
+		why := s.whyUnfinished()
+		if (why == "") != (want == "") || !strings.Contains(why, want) || s.awaitsSpaceReports() {
+			t.Errorf("with a cost of %d MiB: got %q, want %q", pendingMiB, why, want)
 		}
 	}
 }

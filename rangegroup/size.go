@@ -9,6 +9,8 @@ type DataSize struct {
 	SplitPoint
 	// Added is the number of bytes written since the last FindSplitKey.
 	Added uint64
+	// LiveKeys is current, unlike Keys.
+	LiveKeys int64
 	// Measured is false while Bytes is only an estimate, which may be far too low.
 	Measured bool
 }
@@ -40,6 +42,7 @@ func (h *Host) DataSize(id ids.RangeID) (s DataSize) {
 			s.Bytes, s.History, s.Measured = uint64(total.Bytes), uint64(total.Bytes-total.Live), true
 		}
 	}
+	s.LiveKeys = r.stats.liveKeys()
 	if !s.Measured {
 		s.Bytes = max(s.Bytes, h.Size(id))
 	}
@@ -72,4 +75,21 @@ func (h *Host) FindSplitKey(id ids.RangeID) (_ SplitPoint, err error) {
 		r.stats.split.Store(s)
 	}
 	return s.SplitPoint, nil
+}
+
+// LiveKeys returns the number of live user keys in all local replicas. It is a guess for those that await a scan.
+func (h *Host) LiveKeys() (keys int64) {
+	for _, r := range h.replicas.All() {
+		keys += r.stats.liveKeys()
+	}
+	return keys
+}
+
+func (s *statistics) liveKeys() int64 {
+	t := s.table.Load()
+	if t == nil {
+		return 0
+	}
+	total, _ := t.Total()
+	return max(total.Keys, 0)
 }

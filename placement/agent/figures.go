@@ -30,6 +30,7 @@ func (r *reporter) figures(m *pontoonpb.NodeReport) {
 		}
 		r.growth.load(value)
 	}
+	r.growth.reserves = a.engine.Deletion.Reserved()
 	now := time.Now()
 	if r.growth.note(now, m.CapacityBytes, m.CapacityBytes-min(m.FreeBytes, m.CapacityBytes)) {
 		if err := a.engine.SetNodeValue(growthName, r.growth.value()); err != nil {
@@ -52,15 +53,22 @@ const (
 
 // growth knows how fast a disk fills. The samples survive restarts.
 type growth struct {
-	loaded  bool
-	samples []growthSample // the oldest first
-	last    uint64         // used at the last report
+	loaded   bool
+	samples  []growthSample // the oldest first
+	last     uint64         // used at the last report
+	reserves bool           // the used space includes the cost of deletion
 }
 
 type growthSample struct {
 	Unix     int64  `json:"unix"`
 	Capacity uint64 `json:"capacity"`
 	Used     uint64 `json:"used"`
+	Reserves bool   `json:"reserves,omitempty"`
+}
+
+// continues reports whether a sample can be compared with the one before.
+func (s growthSample) continues(last growthSample) bool {
+	return s.Capacity == last.Capacity && s.Reserves == last.Reserves && s.Unix >= last.Unix
 }
 
 func (g *growth) load(value []byte) {
@@ -75,18 +83,19 @@ func (g *growth) value() []byte {
 	return value
 }
 
-// note takes what is used now. It returns true if there is a new sample. On another disk, or with another
-// quota, the samples begin anew.
+// note takes what is used now. It returns true if there is a new sample. On another disk, with another
+// quota, or once the cost of deletion counts, the samples begin anew.
 func (g *growth) note(now time.Time, capacity, used uint64) bool {
 	g.last = used
 	n := len(g.samples)
-	if n > 0 && (g.samples[n-1].Capacity != capacity || g.samples[n-1].Unix > now.Unix()) {
+	sample := growthSample{Unix: now.Unix(), Capacity: capacity, Used: used, Reserves: g.reserves}
+	if n > 0 && !sample.continues(g.samples[n-1]) {
 		g.samples, n = nil, 0
 	}
 	if n > 0 && now.Unix()-g.samples[n-1].Unix < int64(growthEvery.Seconds()) {
 		return false
 	}
-	g.samples = append(g.samples, growthSample{now.Unix(), capacity, used})
+	g.samples = append(g.samples, sample)
 	for len(g.samples) > 1 && now.Unix()-g.samples[0].Unix > int64(growthFor.Seconds()) {
 		g.samples = g.samples[1:]
 	}

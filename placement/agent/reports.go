@@ -72,6 +72,7 @@ func newReporter(a *Agent) *reporter {
 // runReports tells the placement leader the state of this node. The placement leader uses it to plan splits
 // and moves.
 func (a *Agent) runReports(ctx context.Context) {
+	a.CheckSpace() // the replicas are loaded now, so their cost of deletion is known
 	r := newReporter(a)
 	soon := false // send a full report at once, because the placement leader has asked for one
 	for round := 0; soon || r.awaitReport(ctx); round++ {
@@ -118,9 +119,7 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 	m := &pontoonpb.NodeReport{
 		Node: uint64(a.node), Whole: whole, Version: a.cfg.Version, Features: a.cfg.Features,
 	}
-	free, capacity, _ := a.engine.DiskFree()
-	m.FreeBytes, m.CapacityBytes, m.Full = a.measureSpace(free, capacity)
-	m.DiskBytes = capacity
+	a.reportSpace(m)
 	m.Quotas, m.QuotaDigest = a.quotaDemand(), a.deps.Quotas.Digest()
 	r.refreshes = 0
 	r.figures(m)
@@ -194,7 +193,7 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	if s.LeasedBytes < 0 && size.Bytes > balancer.LeasedBytesMax {
 		size.Measured = false // or placement might merge it before its leased keys are counted
 	}
-	stored := r.storedBytes(&o.size, s.Descriptor, size.Bytes)
+	stored := r.storedBytes(&o.size, s.Descriptor, size)
 	quotasChanged := o.measureQuotas(r.a.ranges, id)
 	resized := size.Bytes != o.bytes || size.Measured != o.measured || stored != o.stored
 	contentChanged := resized || quotasChanged || s.Leases != o.leases
@@ -214,6 +213,7 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 		Bytes: size.Bytes, Unmeasured: !size.Measured, Cost: float64(o.meter.cost), Worker: o.meter.worker,
 		History: size.History, LeasedBytes: uint64(max(s.LeasedBytes, 0)), StoredBytes: stored,
 	}
+	p.DeletionBytes = r.deletionBytes(&o.size, size, p.LeasedBytes, stored)
 	o.stored = stored
 	r.describeSplit(p, s, splitKey)
 	o.near, o.leases, o.bytes, o.measured, o.splitKey = near, s.Leases, size.Bytes, size.Measured, splitKey

@@ -8,11 +8,13 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
 
 // A node counts as full in two cases: its data reach the quota, or the free space of its disk falls below a
-// reserve. The engine needs this reserve to flush and to compact, and so to free the space of deleted data.
+// reserve. The engine needs this reserve to flush and to compact, and so to free the space of deleted data. The space
+// that deleting all keys would take does not count as free; see storage.Engine.DiskFree.
 //
 // All nodes refuse requests that add data to a range with a replica on a full node
 // (api/space.go). Requests in flight are completed. Deletes, compactions and moves of replicas to other
@@ -45,8 +47,8 @@ func (a *Agent) measureSpace(free, capacity uint64) (left, all uint64, full bool
 		}
 	}
 	if q := a.cfg.QuotaBytes; q > 0 && (capacity == 0 || uint64(q) < capacity) {
-		if capacity > 0 { // placement keeps a reserve that suits the quota, but the disk's may be larger
-			free -= min(free, diskio.Reserve(capacity)-diskio.Reserve(uint64(q)))
+		if capacity > 0 {
+			free = freeBesideQuota(free, capacity, uint64(q))
 		}
 		if rest := uint64(max(q-data, 0)); capacity == 0 || rest < free {
 			free = rest
@@ -83,9 +85,33 @@ func (a *Agent) SizeLimit() int64 {
 }
 
 // CheckSpace checks now whether this node is full, without waiting for the next report.
-func (a *Agent) CheckSpace() {
-	free, capacity, _ := a.engine.DiskFree()
-	a.measureSpace(free, capacity)
+func (a *Agent) CheckSpace() { a.measureSpace(a.measureDisk()) }
+
+// measureDisk returns the free space and the capacity of the disk, with a current cost of deletion.
+func (a *Agent) measureDisk() (free, capacity uint64) {
+	a.engine.FollowSpace(a.ranges.LiveKeys())
+	free, capacity, _ = a.engine.DiskFree()
+	return free, capacity
+}
+
+// reportSpace adds the node's space to a report.
+func (a *Agent) reportSpace(m *pontoonpb.NodeReport) {
+	free, capacity := a.measureDisk()
+	m.FreeBytes, m.CapacityBytes, m.Full = a.measureSpace(free, capacity)
+	m.DiskBytes = capacity
+	if capacity == 0 || a.engine.Deletion.Reserved() {
+		return
+	}
+	// Under a quota, the cost lowers the reported space only once it has taken what the disk has beyond that.
+	beyondQuota := freeBesideQuota(free, capacity, m.CapacityBytes) - m.FreeBytes
+	cost := uint64(a.engine.Deletion.Bytes())
+	m.PendingReserveBytes = cost - min(cost, beyondQuota)
+}
+
+// freeBesideQuota returns the free space of a disk as placement should see it. Placement keeps a reserve that suits the
+// quota, but the disk's may be larger.
+func freeBesideQuota(free, capacity, quota uint64) uint64 {
+	return free - min(free, diskio.Reserve(capacity)-diskio.Reserve(quota))
 }
 
 // awaitReport waits until the next report is due. The report comes early if so much was written since the
@@ -143,6 +169,9 @@ func (a *Agent) upgradeEngine() {
 	if err == nil && a.InForce(catalog.FeatureDiskChecks) {
 		err = a.engine.Damage.Enable()
 	}
+	if err == nil && a.InForce(catalog.FeatureDeletionReserve) {
+		err = a.engine.Deletion.Reserve()
+	}
 	if err != nil {
 		a.log.Warn("failed to upgrade the storage format; retrying with the next report", zap.Error(err))
 	}
@@ -191,33 +220,24 @@ func (a *Agent) awaitHistory(ctx context.Context) {
 	}
 }
 
-// flushEvery is how often a full node flushes its engine.
-const flushEvery = time.Minute
+// lateCollectTimeout is how long a repeated compaction waits for the history. A range without a leader must not hold up the
+// others.
+const lateCollectTimeout = time.Minute
 
-// runFlushes flushes the engine of a full node, so that deleted data leave its disk. The engine flushes by itself only
-// when a memtable has filled. On a node that refuses puts this may never happen. It also repeats a compaction for which
-// Compact could not wait until the history was removed.
-func (a *Agent) runFlushes(ctx context.Context) {
-	t := time.NewTicker(flushEvery)
-	defer t.Stop()
+// runLateCompactions repeats each compaction of the engine for which Compact could not wait until the history was removed.
+func (a *Agent) runLateCompactions(ctx context.Context) {
 	for {
-		var err error
 		select {
 		case <-ctx.Done():
 			return
 		case floor := <-a.compactAt:
-			wait, cancel := context.WithTimeout(ctx, flushEvery)
-			_ = a.ranges.AwaitCollected(wait, floor) // a range without a leader must not hold up the others
+			wait, cancel := context.WithTimeout(ctx, lateCollectTimeout)
+			_ = a.ranges.AwaitCollected(wait, floor)
 			cancel()
-			err = a.engine.Compact(ctx)
-			a.CheckSpace()
-		case <-t.C:
-			if a.alarms.full() {
-				err = a.engine.Flush()
-			}
 		}
-		if err != nil && ctx.Err() == nil {
-			a.log.Warn("failed to flush the engine of a full node", zap.Error(err))
+		if err := a.engine.Compact(ctx); err != nil && ctx.Err() == nil {
+			a.log.Warn("failed to compact the engine of a full node", zap.Error(err))
 		}
+		a.CheckSpace()
 	}
 }

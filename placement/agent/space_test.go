@@ -5,8 +5,11 @@ import (
 	"crypto/rand"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
@@ -43,6 +46,52 @@ func TestFull(t *testing.T) {
 	look("a quota below what there is", 1<<40, 1<<40, true)
 	if left, all, _ := a.measureSpace(1<<40, 1<<40); left != 0 || all != 50<<10 {
 		t.Errorf("placement is told of %d bytes free of %d", left, all)
+	}
+}
+
+// TestCostOfDeletionWaitsForUpgrade: until the upgrade is finished, the cost is only announced. Under a quota, it first
+// takes the space that the disk has beyond that.
+func TestCostOfDeletionWaitsForUpgrade(t *testing.T) {
+	const capacity, free = 100 << 20, 6 << 20
+	a := agentWithReplica(t)
+	engine, err := storage.Open(storage.Config{
+		Dir: "data", FS: vfs.NewMem(), DiskFree: func() (uint64, uint64, error) { return free, capacity, nil },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer engine.Close()
+	a.engine = engine
+	records := storage.NewWriteSet()
+	for range 2000 {
+		key := make([]byte, 1000)
+		_, _ = rand.Read(key)
+		key[0] = ids.SpaceSystem // these count without the statistics of a replica
+		records.PutSystem(key, nil)
+	}
+	change(t, a, func(b *storage.Batch) error { return b.ApplyWrites(records.Bytes()) })
+	if err := engine.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	report := func() *pontoonpb.NodeReport {
+		m := new(pontoonpb.NodeReport)
+		a.upgradeEngine()
+		a.reportSpace(m)
+		return m
+	}
+
+	before := report()
+	if before.Full || before.FreeBytes != free || before.PendingReserveBytes < 1<<20 {
+		t.Errorf("before the upgrade, the report is %v", before)
+	}
+	a.cfg.QuotaBytes = engine.DataBytes() + 100<<10
+	if m := report(); m.PendingReserveBytes >= before.PendingReserveBytes {
+		t.Errorf("under a quota, the report is %v", m)
+	}
+	a.cfg.QuotaBytes = 0
+	a.features.Store(&[]string{catalog.FeatureDeletionReserve})
+	if m := report(); !m.Full || m.FreeBytes != free-before.PendingReserveBytes || m.PendingReserveBytes != 0 {
+		t.Errorf("after the upgrade, the report is %v", m)
 	}
 }
 

@@ -140,6 +140,8 @@ type Range struct {
 	Unmeasured bool
 	// StoredBytes estimates their size on disk, or is 0. See Stored.
 	StoredBytes uint64
+	// DeletionBytes is the disk space that each of its nodes reserves for deleting its keys. See Node.SpaceFor.
+	DeletionBytes uint64
 	// History is the part of Bytes that a compaction could remove.
 	History uint64
 	// Leases is the number of lease records in the range. LeasedBytes is the size of its index of leased keys.

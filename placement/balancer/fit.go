@@ -16,7 +16,8 @@ func (d *draft) reserve(i, to int32) bool {
 		d.refuseSpace(i, to)
 		return false
 	}
-	d.ledger.nodes[to].reserved += d.survey.copyBytes(&d.survey.ranges[i])
+	a := &d.ledger.nodes[to]
+	a.reserved += d.survey.arrivalBytes(&d.survey.ranges[i], a)
 	return true
 }
 
@@ -37,7 +38,24 @@ func (d *draft) refuseSpace(i, to int32) {
 	d.refuse(i, to, "waiting: the target's free space is reserved for other copies")
 }
 
-// copyBytes returns the space to reserve for a copy of a range that is in flight. An unmeasured range counts as full.
+// SpaceFor returns by how much a replica of a range lowers the node's free space.
+func (n *Node) SpaceFor(r *Range) uint64 { return r.Stored() + n.DeletionReserve(r) }
+
+// DeletionReserve returns the part of SpaceFor that the node reserves for deleting the range's keys. A quota limits only
+// the data, so the reserve does not count if the disk is large enough for the quota's data and all of its tombstones.
+func (n *Node) DeletionReserve(r *Range) uint64 {
+	if n.DiskBytes > 2*n.CapacityBytes {
+		return 0
+	}
+	return r.DeletionBytes
+}
+
+// arrivalBytes returns the space to reserve on a node for a copy that is in flight.
+func (s *survey) arrivalBytes(r *Range, a *account) uint64 {
+	return s.copyBytes(r) + a.DeletionReserve(r)
+}
+
+// copyBytes returns the size of a copy of a range. An unmeasured range counts as full.
 func (s *survey) copyBytes(r *Range) uint64 {
 	if r.Unmeasured {
 		return max(r.Bytes, s.set.SplitBytes)
@@ -62,7 +80,8 @@ func (s *survey) fitsAfter(i, n int32, before uint64) bool {
 	if s.ranges[i].Desc.ID == ids.PlacementRange {
 		before = 0 // it is small, and every key needs it
 	}
-	a, total := &s.ledger.nodes[n], before+s.ranges[i].Stored()
+	a := &s.ledger.nodes[n]
+	total := before + a.SpaceFor(&s.ranges[i])
 	if s.forecast {
 		// Real moves come in another order. With this margin, what fits in a forecast also fits then.
 		before = total
@@ -79,7 +98,8 @@ func (n *Node) spare(freeMin float64) float64 {
 // has received some other bytes. That would change the nodes' quotas, and the next layout could move the range back.
 func (s *survey) closesNeedlessly(i int32, from, to []int32, n int32, before uint64) bool {
 	short := func(v int32) bool { return s.ledger.nodes[v].short && !slices.Contains(to, v) }
-	return float64(before+s.ranges[i].Stored()) > s.ledger.nodes[n].spare(s.set.FreeMin) && !s.hasReplica(i, n) &&
+	a := &s.ledger.nodes[n]
+	return float64(before+a.SpaceFor(&s.ranges[i])) > a.spare(s.set.FreeMin) && !s.hasReplica(i, n) &&
 		s.pools[i].cost(to) == s.pools[i].cost(from) && !slices.ContainsFunc(from, short)
 }
 

@@ -108,7 +108,7 @@ func (f *forecast) completeSteps() {
 		for _, rep := range r.Desc.Replicas {
 			if rep.Learner && !slices.Contains(r.CaughtUp, rep.Node) {
 				r.CaughtUp = append(slices.Clone(r.CaughtUp), rep.Node)
-				f.nodes[rep.Node].store(int64(f.onDisk(r)))
+				f.nodes[rep.Node].store(r, f.onDisk(r), +1)
 			}
 		}
 		if r.Doing != nil {
@@ -120,11 +120,11 @@ func (f *forecast) completeSteps() {
 
 func (f *forecast) apply(i int, s Step) {
 	r := &f.Ranges[i]
-	desc, bytes := r.Desc, int64(f.onDisk(&f.before[i]))
+	desc, bytes := r.Desc, f.onDisk(&f.before[i])
 	if r.applyStep(s); r.Desc != desc && s.Kind == AddLearner {
-		f.nodes[s.Node].store(bytes)
+		f.nodes[s.Node].store(r, bytes, +1)
 	} else if r.Desc != desc {
-		f.nodes[s.Remove].store(-bytes)
+		f.nodes[s.Remove].store(r, bytes, -1)
 	}
 }
 
@@ -133,6 +133,7 @@ func (f *forecast) halve(i int) {
 	r, id := &f.Ranges[i], 1<<62+ids.RangeID(len(f.Ranges))
 	r.Bytes, r.History = r.Bytes/2, r.History/2
 	r.StoredBytes /= 2
+	r.DeletionBytes /= 2
 	f.before[i].StoredBytes = r.StoredBytes
 	f.before[i].Bytes, f.at[id] = r.Bytes, len(f.Ranges)
 	piece := *r
@@ -151,6 +152,7 @@ func (f *forecast) joinPieces(count int) {
 		case piece.Desc.Generation == r.Desc.Generation:
 			r.Bytes, r.History = r.Bytes+piece.Bytes, r.History+piece.History
 			r.StoredBytes += piece.StoredBytes
+			r.DeletionBytes += piece.DeletionBytes
 		}
 	}
 	f.Ranges = f.Ranges[:count]
@@ -162,12 +164,13 @@ func withID(d *ids.Descriptor, id ids.RangeID) *ids.Descriptor {
 	return &other
 }
 
-// store adds data to a node of a forecast, or removes it if bytes is negative. The node may be nil.
-func (n *Node) store(bytes int64) {
+// store adds a replica with some data to a node of a forecast, or removes it if sign is -1. The node may be nil.
+func (n *Node) store(r *Range, dataBytes uint64, sign int64) {
 	if n == nil || n.CapacityBytes == 0 {
 		return
 	}
-	n.FreeBytes = uint64(max(int64(n.FreeBytes)-bytes, 0))
+	bytes, reserve := sign*int64(dataBytes), sign*int64(n.DeletionReserve(r))
+	n.FreeBytes = uint64(max(int64(n.FreeBytes)-bytes-reserve, 0))
 	n.Full = n.Full && n.freeBeyond(freeAfterFull) < 0
 	if n.DataBytes > 0 {
 		n.DataBytes = uint64(max(int64(n.DataBytes)+bytes, 0))

@@ -22,7 +22,7 @@ type packing struct {
 func (s *survey) shortfall(c *Cluster) *space.Shortfall {
 	l, largest := s.ledger, uint64(0)
 	for i := range s.ranges {
-		largest = max(largest, s.ranges[i].Bytes)
+		largest = max(largest, s.ranges[i].Bytes+s.ranges[i].DeletionBytes)
 	}
 	k := packing{ledger: l, missing: make([]float64, l.known), out: space.Shortfall{Ranges: map[ids.RangeID]int{}}}
 	for n := range l.known {
@@ -49,9 +49,10 @@ func (s *survey) shortfall(c *Cluster) *space.Shortfall {
 	return &k.out
 }
 
-// add assigns the replicas that a range lacks. Each needs its Stored size to start, and then takes onDisk.
+// add assigns the replicas that a range lacks. Each needs Node.SpaceFor to start, and its data then takes onDisk.
 func (k *packing) add(g *group, onDisk uint64, isStrict bool) {
-	o, size, nodes := g.pool, float64(g.r.Stored()), slices.Concat(g.stay, g.learners)
+	o, nodes := g.pool, slices.Concat(g.stay, g.learners)
+	sizeOn := func(n int32) float64 { return float64(k.ledger.nodes[n].SpaceFor(g.r)) }
 	byRule := o.keepSurplus == "" && g.r.Desc.ID != ids.PlacementRange // the placement group follows rules only if it can
 	if byRule {
 		nodes = slices.DeleteFunc(nodes, o.bars)
@@ -63,7 +64,7 @@ func (k *packing) add(g *group, onDisk uint64, isStrict bool) {
 			return // disk space would not help
 		}
 		fitting := k.ledger.findIgnoringSpace(o, nodes, func(n int32) float64 {
-			if k.spare[n] < size {
+			if k.spare[n] < sizeOn(n) {
 				return keyNone
 			}
 			return -k.spare[n]
@@ -71,12 +72,12 @@ func (k *packing) add(g *group, onDisk uint64, isStrict bool) {
 		if allowed(fitting) && (fitting.cost == to.cost || len(g.leave) == 0 || !g.worsens(nodes, fitting)) {
 			to = fitting
 		} else {
-			k.missing[to.node] = max(k.missing[to.node], size-k.spare[to.node])
+			k.missing[to.node] = max(k.missing[to.node], sizeOn(to.node)-k.spare[to.node])
 			k.out.Replicas++
 			k.out.Ranges[g.r.Desc.ID]++
 			k.out.Bytes += g.r.Bytes
 		}
-		k.spare[to.node] -= float64(onDisk)
+		k.spare[to.node] -= float64(onDisk + k.ledger.nodes[to.node].DeletionReserve(g.r))
 		nodes = append(nodes, to.node)
 	}
 }

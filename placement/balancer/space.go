@@ -67,7 +67,7 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 	missing := max(-a.freeBeyond(wanted), 1)
 	for _, i := range held {
 		if p.queue.sheds(i, n) {
-			missing -= float64(p.ranges[i].Stored())
+			missing -= float64(a.SpaceFor(&p.ranges[i]))
 		}
 	}
 	held = slices.DeleteFunc(held, func(i int32) bool { return p.queue.sheds(i, n) })
@@ -86,7 +86,7 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 			o, voters := p.survey.pools[i], p.queue.groupOf(i).voters
 			keepsSpread := func(to int32) bool { return force || o.costInstead(voters, n, to) <= o.cost(voters) }
 			if moves = moves || p.survey.halveToFit(i, keepsSpread); moves {
-				missing -= float64(p.ranges[i].Stored())
+				missing -= float64(a.SpaceFor(&p.ranges[i]))
 			}
 			return moves
 		})

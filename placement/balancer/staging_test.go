@@ -94,6 +94,29 @@ func TestCopyNeedsItsStoredSize(t *testing.T) {
 	}
 }
 
+// TestCopyNeedsItsCostOfDeletion: the data of a range fits on a learner, but its tombstones may not. They take disk
+// space, and no quota.
+func TestCopyNeedsItsCostOfDeletion(t *testing.T) {
+	for name, tc := range map[string]struct {
+		deletion, disk uint64
+		fits           bool
+	}{
+		"a small cost":            {100 << 20, 1 << 30, true},
+		"a large cost":            {600 << 20, 1 << 30, false},
+		"a quota on a large disk": {600 << 20, 100 << 30, true},
+	} {
+		c := onDemand(t, "a b c d", "a* b c", 3000)
+		c.Ranges[0].StoredBytes, c.Ranges[0].DeletionBytes = 500<<20, tc.deletion
+		c.Settings.OnDemand, c.Settings.SplitBytes = false, 64<<30 // or the staging space would split it
+		d := &c.Nodes[3]
+		d.Labels = map[string]string{ids.LearnerLabel: "true"}
+		d.DiskBytes, d.CapacityBytes, d.FreeBytes = tc.disk, 1<<30, 1<<30
+		if plan := MakePlan(c); (kinds(plan) == "add-learner") != tc.fits {
+			t.Errorf("%s: got %q\n%s", name, script(plan), refusals(plan))
+		}
+	}
+}
+
 // TestPinnedRangeIsHalvedForRepair: the range fits on no node. Its repair must not wait for the end of the pin.
 func TestPinnedRangeIsHalvedForRepair(t *testing.T) {
 	c := onDemand(t, "a b c:lost d", "a* b c", 3000)

@@ -225,7 +225,7 @@ func (s *survey) headcount(r *Range, buf []int32) headcount {
 func (s *survey) countLearner(a *account, r *Range) {
 	if !slices.Contains(r.CaughtUp, a.ID) {
 		a.arriving++
-		a.arrivingBytes += s.copyBytes(r)
+		a.arrivingBytes += s.arrivalBytes(r, a)
 	}
 }
 
@@ -237,7 +237,7 @@ func (s *survey) countPendingLearner(r *Range) bool {
 	n := s.ledger.node(r.Doing.Node)
 	s.replicas = append(s.replicas, newReplica(n, true))
 	s.ledger.nodes[n].arriving++
-	s.ledger.nodes[n].arrivingBytes += s.copyBytes(r)
+	s.ledger.nodes[n].arrivingBytes += s.arrivalBytes(r, &s.ledger.nodes[n])
 	if r.Desc.ID != ids.PlacementRange {
 		s.ledger.hold(n, r, 1)
 	}

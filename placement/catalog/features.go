@@ -74,8 +74,9 @@ const (
 
 	FeatureSmallBlobs = "small-blobs"
 
-	FeatureStrictRules  = "strict-rules"
-	FeatureRetiredNames = "retired-names"
+	FeatureStrictRules     = "strict-rules"
+	FeatureRetiredNames    = "retired-names"
+	FeatureDeletionReserve = "deletion-reserve"
 )
 
 type feature struct {
@@ -156,6 +157,8 @@ var features = []feature{
 	{FeatureStrictRules, "placement rules that require or forbid labels without --fallback"},
 	// 0.8.0 cannot read their records, and would give a retired name or prefix to another customer.
 	{FeatureRetiredNames, "retiring the names and prefixes of deleted tenants"},
+	// 0.8.0 may have left a node less free space than this reserve, and an upgrade must not make it full.
+	{FeatureDeletionReserve, "a reserve of disk space for deleting all keys"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:

@@ -25,7 +25,7 @@ func (p *problems) unfilledLearner(n *balancer.Node) {
 		r := &p.Cluster.Ranges[i]
 		if _, has := r.Desc.On(n.ID); !has && set.Rules.Of(r.Desc).Allows(n.Labels) {
 			lacking = append(lacking, uint64(r.Desc.ID))
-			bytes += float64(r.Stored())
+			bytes += float64(n.SpaceFor(r))
 		}
 	}
 	// Below freeMin it gets no further copy. The last one may take it a little lower.

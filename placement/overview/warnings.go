@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/internal/space"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -20,6 +21,9 @@ const (
 func aboutDiskUsage(w *pontoonpb.Problem) bool {
 	return w.Kind == kindNearlyFull || w.Kind == kindShortOfSpace
 }
+
+// kindUpgradeSpace warns of a node whose cost of deletion keeps an upgrade from being finished.
+const kindUpgradeSpace = "upgrade-needs-space"
 
 // kindDisplaced warns of replicas on nodes that their rule excludes.
 const kindDisplaced = "rule-displaced"
@@ -63,6 +67,23 @@ func (s *State) shortages() (out []*pontoonpb.Problem) {
 	return out
 }
 
+// upgradeShortages returns a warning for each node that lacks the space for its cost of deletion.
+func (s *State) upgradeShortages() (out []*pontoonpb.Problem) {
+	freeMin := s.Cluster.Settings.Effective().FreeMin
+	for i := range s.Cluster.Nodes {
+		n := &s.Cluster.Nodes[i]
+		missing := space.MissingForReserve(n.CapacityBytes, n.FreeBytes, s.Nodes[i].Report.GetPendingReserveBytes(), freeMin)
+		if missing == 0 || !counts(n) {
+			continue
+		}
+		out = append(out, &pontoonpb.Problem{
+			Kind: kindUpgradeSpace, Node: uint64(n.ID), Remedy: space.ReserveRemedy,
+			Text: fmt.Sprintf("the upgrade cannot be finished: %s %s", s.name(n.ID), space.LacksReserve(missing)),
+		})
+	}
+	return out
+}
+
 // shedding continues a sentence about a node that lacks space: whether replicas are leaving it, or why they cannot.
 func (s *State) shedding(n *balancer.Node) (text string) {
 	if s.Plan == nil {
@@ -92,7 +113,7 @@ func (s *State) shedding(n *balancer.Node) (text string) {
 
 // warnings returns what needs attention although the cluster is healthy.
 func (s *State) warnings() []*pontoonpb.Problem {
-	out := append(s.shortages(), s.fullQuotas()...)
+	out := slices.Concat(s.shortages(), s.upgradeShortages(), s.fullQuotas())
 	if s.Plan != nil && s.Plan.Health.Displaced > 0 {
 		out = slices.Insert(out, 0, &pontoonpb.Problem{
 			Kind: kindDisplaced, RangesTotal: uint32(s.Plan.Health.Displaced),

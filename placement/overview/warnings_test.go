@@ -42,6 +42,17 @@ func TestDiskWarning(t *testing.T) {
 	}
 }
 
+func TestUpgradeSpaceWarning(t *testing.T) {
+	for pendingGiB, warns := range map[uint64]bool{0: false, 30: false, 35: true} {
+		s := lackingSpace(t, "n1\nn2\nn3\nrange 3 a z n1* n2 n3", 40)
+		s.Nodes[0].Report.PendingReserveBytes = pendingGiB << 30
+		found := Make(s, nil).Warnings
+		if warned := len(found) == 1 && strings.Contains(found[0].Text, "n1 needs 2.5 GiB more"); warned != warns || !warns && len(found) > 0 {
+			t.Errorf("with a cost of %d GiB, the warnings are %v", pendingGiB, found)
+		}
+	}
+}
+
 func TestVerdictOfFullQuota(t *testing.T) {
 	s := parseState(t, "n1\nn2\nn3\nrange 3 a z n1* n2 n3")
 	s.FullQuotas = []string{"1"}

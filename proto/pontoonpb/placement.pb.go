@@ -2632,35 +2632,36 @@ func (*PlacementCall_Ranges) isPlacementCall_Kind() {}
 // NodeReport is what a node says of itself and of the ranges that it leads, every other second. The placement leader keeps
 // it in memory; nothing of it is logged.
 type NodeReport struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	CapacityBytes uint64                 `protobuf:"varint,2,opt,name=capacity_bytes,json=capacityBytes,proto3" json:"capacity_bytes,omitempty"`
-	FreeBytes     uint64                 `protobuf:"varint,3,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
-	Whole         bool                   `protobuf:"varint,5,opt,name=whole,proto3" json:"whole,omitempty"` // ranges holds all that the node leads; else what has changed since the last one
-	Ranges        []*RangeReport         `protobuf:"bytes,6,rep,name=ranges,proto3" json:"ranges,omitempty"`
-	Full          bool                   `protobuf:"varint,7,opt,name=full,proto3" json:"full,omitempty"` // it has no room for more data
-	Quotas        []*QuotaDemand         `protobuf:"bytes,8,rep,name=quotas,proto3" json:"quotas,omitempty"`
-	Version       string                 `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`                                    // of the node's program; older ones never say it
-	Features      []string               `protobuf:"bytes,10,rep,name=features,proto3" json:"features,omitempty"`                                 // as in NodeRecord
-	Rates         *Rates                 `protobuf:"bytes,20,opt,name=rates,proto3" json:"rates,omitempty"`                                       // of its own clients
-	DataBytes     uint64                 `protobuf:"varint,21,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`             // on the disk, of its engine
-	Growth        float64                `protobuf:"fixed64,22,opt,name=growth,proto3" json:"growth,omitempty"`                                   // bytes per second that its disk fills by, over growth_seconds
-	GrowthSeconds int64                  `protobuf:"varint,23,opt,name=growth_seconds,json=growthSeconds,proto3" json:"growth_seconds,omitempty"` // 0: not known yet
-	Left          []uint64               `protobuf:"varint,24,rep,packed,name=left,proto3" json:"left,omitempty"`                                 // ranges that it led at the last report, and does not lead now
-	Snapshots     []*SnapshotProgress    `protobuf:"bytes,25,rep,name=snapshots,proto3" json:"snapshots,omitempty"`                               // that it sends
-	Cpus          float64                `protobuf:"fixed64,26,opt,name=cpus,proto3" json:"cpus,omitempty"`                                       // that it may use; a control group can have less than one; 0: unknown
-	UsedCpus      float64                `protobuf:"fixed64,27,opt,name=used_cpus,json=usedCpus,proto3" json:"used_cpus,omitempty"`               // that it has used since the last report
-	Links         []*LinkReport          `protobuf:"bytes,40,rep,name=links,proto3" json:"links,omitempty"`
-	SyncUs        int64                  `protobuf:"varint,41,opt,name=sync_us,json=syncUs,proto3" json:"sync_us,omitempty"`                 // median latency of its recent Raft log syncs; 0: too few
-	QueueUs       int64                  `protobuf:"varint,60,opt,name=queue_us,json=queueUs,proto3" json:"queue_us,omitempty"`              // mean time that its Raft groups waited for a worker since the last report
-	MachineBusy   float64                `protobuf:"fixed64,61,opt,name=machine_busy,json=machineBusy,proto3" json:"machine_busy,omitempty"` // share of its machine's CPU time that was not idle; 0: unknown
-	Failed        []*FailedReplica       `protobuf:"bytes,70,rep,name=failed,proto3" json:"failed,omitempty"`                                // all of them, in every report
-	Disk          *DiskReport            `protobuf:"bytes,80,opt,name=disk,proto3" json:"disk,omitempty"`                                    // release 0.3 does not set it
-	QuotaDigest   uint64                 `protobuf:"fixed64,81,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"` // of the last PlacementReply
-	Problems      []*NodeProblem         `protobuf:"bytes,82,rep,name=problems,proto3" json:"problems,omitempty"`                            // all of them, in every report; 0.4.0 ignores them
-	DiskBytes     uint64                 `protobuf:"varint,110,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`       // size of its disk, whatever its quota; 0.6.0 does not set it
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state               protoimpl.MessageState `protogen:"open.v1"`
+	Node                uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	CapacityBytes       uint64                 `protobuf:"varint,2,opt,name=capacity_bytes,json=capacityBytes,proto3" json:"capacity_bytes,omitempty"`
+	FreeBytes           uint64                 `protobuf:"varint,3,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	Whole               bool                   `protobuf:"varint,5,opt,name=whole,proto3" json:"whole,omitempty"` // ranges holds all that the node leads; else what has changed since the last one
+	Ranges              []*RangeReport         `protobuf:"bytes,6,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	Full                bool                   `protobuf:"varint,7,opt,name=full,proto3" json:"full,omitempty"` // it has no room for more data
+	Quotas              []*QuotaDemand         `protobuf:"bytes,8,rep,name=quotas,proto3" json:"quotas,omitempty"`
+	Version             string                 `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`                                    // of the node's program; older ones never say it
+	Features            []string               `protobuf:"bytes,10,rep,name=features,proto3" json:"features,omitempty"`                                 // as in NodeRecord
+	Rates               *Rates                 `protobuf:"bytes,20,opt,name=rates,proto3" json:"rates,omitempty"`                                       // of its own clients
+	DataBytes           uint64                 `protobuf:"varint,21,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`             // on the disk, of its engine
+	Growth              float64                `protobuf:"fixed64,22,opt,name=growth,proto3" json:"growth,omitempty"`                                   // bytes per second that its disk fills by, over growth_seconds
+	GrowthSeconds       int64                  `protobuf:"varint,23,opt,name=growth_seconds,json=growthSeconds,proto3" json:"growth_seconds,omitempty"` // 0: not known yet
+	Left                []uint64               `protobuf:"varint,24,rep,packed,name=left,proto3" json:"left,omitempty"`                                 // ranges that it led at the last report, and does not lead now
+	Snapshots           []*SnapshotProgress    `protobuf:"bytes,25,rep,name=snapshots,proto3" json:"snapshots,omitempty"`                               // that it sends
+	Cpus                float64                `protobuf:"fixed64,26,opt,name=cpus,proto3" json:"cpus,omitempty"`                                       // that it may use; a control group can have less than one; 0: unknown
+	UsedCpus            float64                `protobuf:"fixed64,27,opt,name=used_cpus,json=usedCpus,proto3" json:"used_cpus,omitempty"`               // that it has used since the last report
+	Links               []*LinkReport          `protobuf:"bytes,40,rep,name=links,proto3" json:"links,omitempty"`
+	SyncUs              int64                  `protobuf:"varint,41,opt,name=sync_us,json=syncUs,proto3" json:"sync_us,omitempty"`                                           // median latency of its recent Raft log syncs; 0: too few
+	QueueUs             int64                  `protobuf:"varint,60,opt,name=queue_us,json=queueUs,proto3" json:"queue_us,omitempty"`                                        // mean time that its Raft groups waited for a worker since the last report
+	MachineBusy         float64                `protobuf:"fixed64,61,opt,name=machine_busy,json=machineBusy,proto3" json:"machine_busy,omitempty"`                           // share of its machine's CPU time that was not idle; 0: unknown
+	Failed              []*FailedReplica       `protobuf:"bytes,70,rep,name=failed,proto3" json:"failed,omitempty"`                                                          // all of them, in every report
+	Disk                *DiskReport            `protobuf:"bytes,80,opt,name=disk,proto3" json:"disk,omitempty"`                                                              // release 0.3 does not set it
+	QuotaDigest         uint64                 `protobuf:"fixed64,81,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`                           // of the last PlacementReply
+	Problems            []*NodeProblem         `protobuf:"bytes,82,rep,name=problems,proto3" json:"problems,omitempty"`                                                      // all of them, in every report; 0.4.0 ignores them
+	DiskBytes           uint64                 `protobuf:"varint,110,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`                                 // size of its disk, whatever its quota; 0.6.0 does not set it
+	PendingReserveBytes uint64                 `protobuf:"varint,120,opt,name=pending_reserve_bytes,json=pendingReserveBytes,proto3" json:"pending_reserve_bytes,omitempty"` // by how much the cost of deletion will lower free_bytes when the upgrade is finished
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
@@ -2871,6 +2872,13 @@ func (x *NodeReport) GetProblems() []*NodeProblem {
 func (x *NodeReport) GetDiskBytes() uint64 {
 	if x != nil {
 		return x.DiskBytes
+	}
+	return 0
+}
+
+func (x *NodeReport) GetPendingReserveBytes() uint64 {
+	if x != nil {
+		return x.PendingReserveBytes
 	}
 	return 0
 }
@@ -3750,15 +3758,16 @@ type RangeReport struct {
 	SplitKey      []byte                 `protobuf:"bytes,8,opt,name=split_key,json=splitKey,proto3" json:"split_key,omitempty"`         // addressed: where it would be cut
 	HotKey        bool                   `protobuf:"varint,9,opt,name=hot_key,json=hotKey,proto3" json:"hot_key,omitempty"`              // one key makes the load
 	Quotas        []*QuotaUse            `protobuf:"bytes,10,rep,name=quotas,proto3" json:"quotas,omitempty"`
-	QuotasUnknown bool                   `protobuf:"varint,11,opt,name=quotas_unknown,json=quotasUnknown,proto3" json:"quotas_unknown,omitempty"` // it counts its keys
-	Leases        uint64                 `protobuf:"varint,20,opt,name=leases,proto3" json:"leases,omitempty"`                                    // lease records in the range
-	Unmeasured    bool                   `protobuf:"varint,21,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                            // bytes may be far too low, because the leader has not read the range yet
-	Cost          float64                `protobuf:"fixed64,90,opt,name=cost,proto3" json:"cost,omitempty"`                                       // work per second, in small requests; release 0.3 does not set it
-	Worker        float64                `protobuf:"fixed64,91,opt,name=worker,proto3" json:"worker,omitempty"`                                   // share of the time in which it occupies a Raft worker
-	Division      *Division              `protobuf:"bytes,92,opt,name=division,proto3" json:"division,omitempty"`                                 // the response to PlacementReply.divide
-	History       uint64                 `protobuf:"varint,110,opt,name=history,proto3" json:"history,omitempty"`                                 // the part of bytes that a compaction could remove; 0.6.0 does not set it
-	LeasedBytes   uint64                 `protobuf:"varint,111,opt,name=leased_bytes,json=leasedBytes,proto3" json:"leased_bytes,omitempty"`      // size of its index of leased keys; 0.6.0 does not set it
-	StoredBytes   uint64                 `protobuf:"varint,112,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`      // estimated size on disk, at most bytes; 0: unknown, as in 0.7.0
+	QuotasUnknown bool                   `protobuf:"varint,11,opt,name=quotas_unknown,json=quotasUnknown,proto3" json:"quotas_unknown,omitempty"`  // it counts its keys
+	Leases        uint64                 `protobuf:"varint,20,opt,name=leases,proto3" json:"leases,omitempty"`                                     // lease records in the range
+	Unmeasured    bool                   `protobuf:"varint,21,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                             // bytes may be far too low, because the leader has not read the range yet
+	Cost          float64                `protobuf:"fixed64,90,opt,name=cost,proto3" json:"cost,omitempty"`                                        // work per second, in small requests; release 0.3 does not set it
+	Worker        float64                `protobuf:"fixed64,91,opt,name=worker,proto3" json:"worker,omitempty"`                                    // share of the time in which it occupies a Raft worker
+	Division      *Division              `protobuf:"bytes,92,opt,name=division,proto3" json:"division,omitempty"`                                  // the response to PlacementReply.divide
+	History       uint64                 `protobuf:"varint,110,opt,name=history,proto3" json:"history,omitempty"`                                  // the part of bytes that a compaction could remove; 0.6.0 does not set it
+	LeasedBytes   uint64                 `protobuf:"varint,111,opt,name=leased_bytes,json=leasedBytes,proto3" json:"leased_bytes,omitempty"`       // size of its index of leased keys; 0.6.0 does not set it
+	StoredBytes   uint64                 `protobuf:"varint,112,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`       // estimated size on disk, at most bytes; 0: unknown, as in 0.7.0
+	DeletionBytes uint64                 `protobuf:"varint,120,opt,name=deletion_bytes,json=deletionBytes,proto3" json:"deletion_bytes,omitempty"` // disk space that a node reserves for deleting its keys; 0 until the upgrade to 0.9.0 is finished
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3922,6 +3931,13 @@ func (x *RangeReport) GetLeasedBytes() uint64 {
 func (x *RangeReport) GetStoredBytes() uint64 {
 	if x != nil {
 		return x.StoredBytes
+	}
+	return 0
+}
+
+func (x *RangeReport) GetDeletionBytes() uint64 {
+	if x != nil {
+		return x.DeletionBytes
 	}
 	return 0
 }
@@ -6615,7 +6631,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x0ecompact_tenant\x18\x1e \x01(\v2\x16.pontoonpb.TenantFloorH\x00R\rcompactTenant\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
-	"\x04kind\"\x83\a\n" +
+	"\x04kind\"\xb7\a\n" +
 	"\n" +
 	"NodeReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12%\n" +
@@ -6647,7 +6663,8 @@ const file_placement_proto_rawDesc = "" +
 	"\fquota_digest\x18Q \x01(\x06R\vquotaDigest\x122\n" +
 	"\bproblems\x18R \x03(\v2\x16.pontoonpb.NodeProblemR\bproblems\x12\x1d\n" +
 	"\n" +
-	"disk_bytes\x18n \x01(\x04R\tdiskBytes\"\xdd\x01\n" +
+	"disk_bytes\x18n \x01(\x04R\tdiskBytes\x122\n" +
+	"\x15pending_reserve_bytes\x18x \x01(\x04R\x13pendingReserveBytes\"\xdd\x01\n" +
 	"\vNodeProblem\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
@@ -6733,7 +6750,7 @@ const file_placement_proto_rawDesc = "" +
 	"\vconnections\x18\x0e \x01(\x03R\vconnections\x123\n" +
 	"\x15connections_elsewhere\x18\x0f \x01(\x03R\x14connectionsElsewhere\x12\x16\n" +
 	"\x06leases\x18\x10 \x01(\x03R\x06leases\x12!\n" +
-	"\frange_leases\x18\x11 \x03(\x03R\vrangeLeases\"\xbc\x04\n" +
+	"\frange_leases\x18\x11 \x03(\x03R\vrangeLeases\"\xe3\x04\n" +
 	"\vRangeReport\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -6758,7 +6775,8 @@ const file_placement_proto_rawDesc = "" +
 	"\bdivision\x18\\ \x01(\v2\x13.pontoonpb.DivisionR\bdivision\x12\x18\n" +
 	"\ahistory\x18n \x01(\x04R\ahistory\x12!\n" +
 	"\fleased_bytes\x18o \x01(\x04R\vleasedBytes\x12!\n" +
-	"\fstored_bytes\x18p \x01(\x04R\vstoredBytes\":\n" +
+	"\fstored_bytes\x18p \x01(\x04R\vstoredBytes\x12%\n" +
+	"\x0edeletion_bytes\x18x \x01(\x04R\rdeletionBytes\":\n" +
 	"\bDivision\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
 	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\x92\x04\n" +

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -14,14 +15,16 @@ import (
 )
 
 const (
-	kindUnresponsive = "placement-leader-unresponsive"
-	kindStorage      = "storage-failing"
-	kindAudit        = "audit-stopped"
-	kindHandover     = "audit-handover-failing"
-	kindLog          = "log-blocked"
-	kindConnections  = "connections-exhausted"
-	kindMemory       = "memory-exhausted"
-	kindStalling     = "link-stalling"
+	kindUnresponsive  = "placement-leader-unresponsive"
+	kindStorage       = "storage-failing"
+	kindDeletionSpace = "deletion-needs-space"
+	kindRetained      = "deleted-files-retained"
+	kindAudit         = "audit-stopped"
+	kindHandover      = "audit-handover-failing"
+	kindLog           = "log-blocked"
+	kindConnections   = "connections-exhausted"
+	kindMemory        = "memory-exhausted"
+	kindStalling      = "link-stalling"
 )
 
 // watchProblems reports the failures that a node survives, and checks its TLS files until it stops.
@@ -32,6 +35,7 @@ func watchProblems(n *Node) {
 			Remedy: "check the disk, its free space, and the permissions of --data-dir",
 		})
 	}
+	n.problems.Watch(func() []problem.Problem { return spaceProblems(n.data) })
 	n.problems.WatchError(n.audit.Err, problem.Problem{
 		Kind: kindAudit, Text: "the last audit records were lost", Warning: true,
 		Remedy: "make " + n.cfg.AuditDir() + " writable; the next record clears this warning",
@@ -52,6 +56,23 @@ func watchProblems(n *Node) {
 		})
 	}
 	n.spawn(func(ctx context.Context) { n.trust.runCertificates(ctx, &n.problems) })
+}
+
+// spaceProblems returns what would keep an engine from freeing disk space.
+func spaceProblems(e *storage.Engine) (found []problem.Problem) {
+	if lacks := e.Deletion.LacksBytes(); lacks > 0 {
+		found = append(found, problem.Problem{
+			Kind: kindDeletionSpace, Text: "deleting all of its keys at once could fill its disk", Warning: true,
+			Remedy: "free " + humanize.Bytes(uint64(lacks)) + " on the disk first, or delete in small parts and compact after each",
+		})
+	}
+	if e.FilesRetained() {
+		found = append(found, problem.Problem{
+			Kind: kindRetained, Text: "deleting its files frees no disk space, so it has stopped removing garbage", Warning: true,
+			Remedy: "remove the file system's snapshots of --data-dir, or hard links to its files",
+		})
+	}
+	return found
 }
 
 func watchConnections(n *Node, limit *listener.Limit) {
