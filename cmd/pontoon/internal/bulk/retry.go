@@ -2,6 +2,7 @@ package bulk
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -79,11 +80,22 @@ func isThrottled(err error) bool { return is(err, rpctypes.ErrGRPCRequestTooMany
 
 // isTransient reports whether an error may end by itself, as after a failover. A write may have taken effect.
 func isTransient(err error) bool {
-	switch status.Code(err) {
+	switch codeOf(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
 		return true
 	}
 	return false
+}
+
+// codeOf returns the gRPC code of an error. If etcd's client logs in before a request and fails, the error has no status.
+func codeOf(err error) codes.Code {
+	if etcds, ok := errors.AsType[rpctypes.EtcdError](err); ok {
+		return etcds.Code()
+	}
+	if s, ok := status.FromError(err); ok {
+		return s.Code()
+	}
+	return status.FromContextError(err).Code()
 }
 
 // is compares an error with one of etcd's, which only its message identifies.

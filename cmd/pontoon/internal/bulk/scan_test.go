@@ -1,6 +1,7 @@
 package bulk
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -24,7 +25,8 @@ func TestScanReopensAfterLastKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := storeOf(numbered(500, "v"))
 		script := []error{nil, nil, rpctypes.ErrGRPCInvalidAuthToken, rpctypes.ErrGRPCRequestTooManyRequests, nil,
-			rpctypes.ErrGRPCTimeout, rpctypes.ErrGRPCNoLeader}
+			rpctypes.ErrGRPCTimeout, rpctypes.ErrGRPCNoLeader,
+			rpctypes.ErrNoLeader, context.DeadlineExceeded} // the last two are those of a login
 		calls := 0
 		s.streamFail = func() error {
 			calls++
