@@ -426,6 +426,9 @@ func (s *Server) newFast(
 	})
 }
 
+// SparedWatch returns an error while clients wait for the memory of a paused watch that may not be ended yet.
+func (s *Server) SparedWatch() error { return s.unsent.SparedWatch() }
+
 // memoryShare returns 1/n of the request memory budget. Without a limit it assumes 1 GiB.
 func (s *Server) memoryShare(n int64) int { return int(cmp.Or(s.svc.memory.Limit(), 1<<30) / n) }
 

@@ -28,6 +28,23 @@ func watchBytes(memory *budget.Broker) int64 {
 	return all[budget.Watches].Granted
 }
 
+// occupy takes all the memory for responses that a user may hold, until the returned function is called.
+func occupy(memory *budget.Broker, user string, slow bool) (release func()) {
+	var all []*budget.Response
+	for bytes := memory.Most(budget.Watches) / 16; bytes >= 16<<10; {
+		r := memory.NewResponse(budget.Party{User: user}, &budget.Handoff{}, slow)
+		all = append(all, r)
+		if !r.Add(budget.Footprint{Private: bytes}) {
+			bytes /= 2
+		}
+	}
+	return func() {
+		for _, r := range all {
+			r.Release()
+		}
+	}
+}
+
 // TestPausedWatchersShareValue: 1,200 paused watchers of a 1 MB value hold it once, and delay nobody.
 func TestPausedWatchersShareValue(t *testing.T) {
 	memory := budget.New(256 << 20)
@@ -62,7 +79,7 @@ func TestPausedWatchersWaitAsPositions(t *testing.T) {
 		defer endOther()
 		rev := s.burst("a", 1, valueBytes)
 		time.Sleep(time.Minute)
-		if bytes := watchBytes(memory); bytes > memory.Most(budget.Watches)/4 || memory.Waiting(budget.Watches) < clients/2 {
+		if bytes := watchBytes(memory); bytes > memory.Most(budget.Watches)/2 || memory.Waiting(budget.Watches) < clients/2 {
 			s.t.Errorf("%d bytes are counted, and %d streams wait", bytes, memory.Waiting(budget.Watches))
 		}
 		if oldest := s.hub.Oldest(); oldest >= rev {
@@ -101,7 +118,7 @@ func TestCopyingWatchersWaitApart(t *testing.T) {
 	const valueBytes = 400 << 10
 	memory := budget.New(64 << 20)
 	inBubble(t, Config{Memory: memory}, func(s *service) {
-		for range 30 {
+		for range 60 {
 			_, end := s.copying("", &pb.WatchCreateRequest{Key: []byte("a")})
 			defer end()
 		}
@@ -125,7 +142,7 @@ func TestCanceledWatcherLeavesLine(t *testing.T) {
 		st.create(&pb.WatchCreateRequest{Key: []byte("c"), WatchId: 3})
 		<-st.resps
 		time.Sleep(time.Second)
-		blocker := s.hub.outbox.Admit(budget.Party{}, budget.Footprint{Private: 4 << 20}, nil)
+		release := occupy(memory, "", false)
 		cancel := func(id int64, wantWaiting int) {
 			st.drop(id)
 			<-st.resps
@@ -142,7 +159,7 @@ func TestCanceledWatcherLeavesLine(t *testing.T) {
 		rev := s.burst("c", 1, 400<<10)
 		time.Sleep(time.Second)
 		cancel(2, 1)
-		blocker.Release()
+		release()
 		s.awaitRevisions(st, rev, 1)
 		synctest.Wait()
 		if bytes := watchBytes(memory); bytes != 0 {
@@ -151,25 +168,17 @@ func TestCanceledWatcherLeavesLine(t *testing.T) {
 	})
 }
 
-// TestSmallEventsNeverWait: while a user's stalled clients hold its part of the outbox, a replay continues in small responses.
+// TestSmallEventsNeverWait: while a user's share is used up, a replay continues in small responses.
 func TestSmallEventsNeverWait(t *testing.T) {
 	memory := budget.New(64 << 20)
 	inBubble(t, Config{Memory: memory}, func(s *service) {
-		for i := range 30 { // each has its own value, because a shared one counts once
-			key := fmt.Sprint("a", i)
-			_, end := s.paused("", &pb.WatchCreateRequest{Key: []byte(key)})
-			defer end()
-			s.burst(key, 1, 400<<10)
-		}
+		defer occupy(memory, "", false)()
 		first := s.c.Current() + 1
 		for i := range 300 {
 			value := strings.Repeat("v", 1500+3*i) // some responses fill up in the middle of a revision
 			s.c.write(op{key: fmt.Sprint("k", i), value: value}, op{key: "k", value: value})
 		}
 		s.resume([]*logical{prefixWatch("k", first, 0), prefixWatch("k", first, prevKV|fragment)}, 0)
-		if memory.Waiting(budget.Watches) == 0 {
-			s.t.Error("the outbox has room")
-		}
 	})
 }
 
@@ -214,16 +223,22 @@ func TestFragmentsWaitForMemory(t *testing.T) {
 		s.c.write(deletes...)
 		time.Sleep(time.Second)
 		s.burst("z", 1, 1)
-		blocker := s.hub.outbox.Admit(budget.Party{}, budget.Footprint{Private: 3700 << 10}, nil)
-		filler := s.hub.outbox.Admit(budget.Party{User: "other"}, budget.Footprint{Private: 2 << 20}, nil)
+		release := occupy(memory, "", false)
+		next := memory.NewResponse(budget.Party{}, &budget.Handoff{}, false)
+		ctx, leave := context.WithCancel(context.Background())
+		go func() {
+			defer next.Release()
+			_ = next.Reserve(ctx, 1<<20) // so that the memory of the first fragment does not go to the second
+		}()
+		synctest.Wait()
 		got := len((<-st.resps).Events)
 		select {
 		case r := <-st.resps:
 			s.t.Fatalf("got %.100s without memory", short(r))
 		case <-time.After(time.Minute):
 		}
-		blocker.Release()
-		filler.Release()
+		leave()
+		release()
 		for got < keys {
 			r := <-st.resps
 			if got += len(r.Events); r.WatchId == 9 || r.Fragment != (got < keys) {

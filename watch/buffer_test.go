@@ -245,13 +245,14 @@ func TestWaitingEventsLeaveTheirEntries(t *testing.T) {
 	})
 }
 
-// TestWaitingEventsDropPreviousValues: the previous values that another stream has fetched do not pile up behind a paused
-// client, neither for deletions in its queue nor for updates in the backlog.
+// TestWaitingEventsDropPreviousValues: the previous values that another stream has fetched do not pile up beyond the buffers
+// behind a paused client, neither for deletions in its queue nor for updates in the backlog.
 func TestWaitingEventsDropPreviousValues(t *testing.T) {
 	const keys, valueBytes = 200, 100 << 10
 	for name, deletes := range map[string]bool{"deletions": true, "updates": false} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, Config{StreamBytes: 1 << 20, Memory: budget.New(128 << 20)}, func(s *service) {
+			cfg := Config{StreamBytes: 1 << 20, BufferBytes: keys * valueBytes / 4}
+			inBubble(t, cfg, func(s *service) {
 				ops := s.fill(keys, valueBytes)
 				slow, end := s.paused("", watchAll(0, true))
 				defer end()
@@ -266,6 +267,10 @@ func TestWaitingEventsDropPreviousValues(t *testing.T) {
 					synctest.Wait()
 				}
 				s.awaitAll(slow, first, prevKV)
+				time.Sleep(2 * backlogKept)
+				if used := s.hub.cfg.Buffers.Used(); used != 0 {
+					s.t.Errorf("%d bytes are still charged", used)
+				}
 				s.c.mu.Lock()
 				defer s.c.mu.Unlock()
 				if kept := 2*keys - s.c.previous; kept > keys/2 { // the paused stream has fetched the others again

@@ -23,7 +23,7 @@ type catchUp struct {
 	begun     time.Time
 	cursor    history.Cursor
 	failures  int // consecutive failed reads
-	elastic   elastic
+	pause     pause
 	goal      ids.Revision // from here on it may read any part of the backlog; 0: not known yet
 	starved   time.Time    // since when its next revision has lacked memory; zero: it has not
 	filtered  bool         // only the feeds' filters have kept it from being synced
@@ -88,7 +88,7 @@ func (c *catchUp) run(ctx context.Context) {
 		return
 	}
 	h := m.h
-	if rest := time.Until(c.elastic.until); rest > 0 && !c.cursor.Stays() && !m.withinReach(ids.Revision(w.Pos.Load())) {
+	if rest := time.Until(c.pause.until); rest > 0 && !c.cursor.Stays() {
 		h.after(rest, c.Schedule)
 		return
 	}

@@ -39,9 +39,7 @@ type Hub struct {
 	retries  *work.Pool     // of watchers that wait for a route or a previous version, which can be very many
 	wg       sync.WaitGroup // workers, pools, timers
 
-	outbox *budget.Outbox // admits large responses
-
-	largeRevisions, largeResponses *allowance.Allowance
+	largeRevisions *allowance.Allowance
 
 	streams  *stream.Server
 	helpers  work.Helpers
@@ -104,13 +102,11 @@ func newHub(cfg Config, src Source, watcherMemory *budget.Broker) (*Hub, error) 
 		cfg.ProgressInterval = stream.ProgressIntervalMin
 	}
 	h := &Hub{cfg: cfg, src: src, log: cfg.Logger}
-	h.outbox = budget.NewOutbox(cfg.Memory)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.mu.fanIns = map[runKey]*fanIn{}
 	h.mu.feeds = map[ids.RangeID]*feed{}
 	h.slow.catchUps = map[*catchUp]struct{}{}
 	h.largeRevisions = allowance.New(cfg.Memory)
-	h.largeResponses = allowance.New(cfg.Memory)
 	h.followers = newFollowers(h)
 	h.run.init()
 	runner := work.Runner{Context: h.ctx, Go: h.wg.Go, After: h.after}
@@ -119,7 +115,7 @@ func newHub(cfg Config, src Source, watcherMemory *budget.Broker) (*Hub, error) 
 	h.retries = work.NewPool(runner, cfg.Joins)
 	h.helpers.Memory = cfg.Memory
 	h.previous = prevkv.NewStore(prevkv.Config{
-		Source: src, Memory: cfg.Memory, PageMemory: h.largeRevisions,
+		Source: src, Memory: cfg.Memory, Buffers: cfg.Buffers, PageMemory: h.largeRevisions,
 		Pool: h.pool, Helpers: &h.helpers, AheadBytes: cfg.StreamBytes, Log: cfg.Logger,
 	})
 	h.history = history.New(history.Config{

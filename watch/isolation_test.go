@@ -82,7 +82,7 @@ func TestBlockedFanInYieldsMemory(t *testing.T) {
 		finish := s.loseAnchor("a")
 		s.burst("x", 28, 100<<10) // these fit
 		time.Sleep(2 * blockedAfter)
-		if !memory.Has(budget.Watches, 2<<20) {
+		if !s.hub.cfg.Buffers.Fits(2 << 20) {
 			t.Error("other watchers have no memory")
 		}
 		finish()

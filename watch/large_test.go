@@ -61,13 +61,11 @@ func withSmallAllowances(t *testing.T, wrap func(*fakeCluster) Source, f func(s 
 		Memory: budget.New(64 << 20), StreamBytes: 1 << 20, FanInBytes: 256 << 10, WindowBytes: 32 << 10, HistoryBytes: 256 << 10,
 	}
 	withSource(t, cfg, wrap, func(s *service) {
-		s.hub.largeRevisions.Capacity, s.hub.largeResponses.Capacity = 4<<20, 4<<20
+		s.hub.largeRevisions.Capacity = 4 << 20
 		f(s)
 		time.Sleep(2 * history.WindowKept)
-		for _, a := range []*allowance.Allowance{s.hub.largeRevisions, s.hub.largeResponses} {
-			if a.Used() != 0 {
-				s.t.Errorf("%d bytes are still reserved", a.Used())
-			}
+		if used := s.hub.largeRevisions.Used(); used != 0 {
+			s.t.Errorf("%d bytes are still reserved", used)
 		}
 	})
 }
@@ -80,7 +78,7 @@ func TestLargeRevision(t *testing.T) {
 		prev, fragment, noDelete, canceled bool
 	}{
 		"values that fit":     {keys: 75, valueBytes: 20 << 10, prev: true},
-		"large values":        {keys: 500, valueBytes: 20 << 10, prev: true, canceled: true},
+		"large values":        {keys: 500, valueBytes: 50 << 10, prev: true, canceled: true},
 		"values in fragments": {keys: 500, valueBytes: 20 << 10, prev: true, fragment: true},
 		"keys that fit":       {keys: 4000},
 		"many keys":           {keys: 13000, canceled: true},
@@ -175,38 +173,57 @@ func TestManyDeletionsOfLargeValues(t *testing.T) {
 
 // TestLargeRevisionsTakeTurns: a watcher waits while others hold the memory for large revisions, but not forever.
 func TestLargeRevisionsTakeTurns(t *testing.T) {
-	for keys, valueBytes := range map[int]int{75: 20 << 10, 7000: 0} {
-		for _, pause := range []time.Duration{time.Second, allowance.Wait} {
-			withSmallAllowances(t, itself, func(s *service) {
-				rev := s.c.write(s.fill(keys, valueBytes)...)
-				time.Sleep(time.Second)
-				memory, reserved := s.hub.largeRevisions, int64(0)
-				if valueBytes > 0 {
-					memory = s.hub.largeResponses
-				}
-				if err := memory.Grow(&reserved, 3<<20, 3<<20); err != nil {
-					s.t.Fatal(err)
-				}
-				s.create(watchAll(rev, valueBytes > 0))
-				if time.Sleep(time.Second); len(s.resps) != 1 {
-					t.Errorf("%d keys: %d responses while the memory is in use", keys, len(s.resps))
-				}
-				time.Sleep(pause)
-				memory.Release(&reserved)
-				if got := s.drain(s.fakeStream); pause == allowance.Wait {
-					s.wantTooLarge(got.last, rev)
-				} else if got.events != keys {
-					t.Errorf("%d of %d events", got.events, keys)
-				}
-			})
-		}
+	const keys = 7000
+	for _, pause := range []time.Duration{time.Second, allowance.Wait} {
+		withSmallAllowances(t, itself, func(s *service) {
+			rev := s.c.write(s.fill(keys, 0)...)
+			time.Sleep(time.Second)
+			memory, reserved := s.hub.largeRevisions, int64(0)
+			if err := memory.Grow(&reserved, 3<<20, 3<<20); err != nil {
+				s.t.Fatal(err)
+			}
+			s.create(watchAll(rev, false))
+			if time.Sleep(time.Second); len(s.resps) != 1 {
+				t.Errorf("%d responses while the memory is in use", len(s.resps))
+			}
+			time.Sleep(pause)
+			memory.Release(&reserved)
+			if got := s.drain(s.fakeStream); pause == allowance.Wait {
+				s.wantTooLarge(got.last, rev)
+			} else if got.events != keys {
+				t.Errorf("%d of %d events", got.events, keys)
+			}
+		})
 	}
 }
 
-// TestStalledClientHoldsOnlyItsResponse: a client that stops reading leaves the allowance for large responses to others.
+// TestLargeResponseAwaitsMemory: a revision whose previous values outgrow the user's share waits for as long as it takes.
+// It is not fetched in full meanwhile.
+func TestLargeResponseAwaitsMemory(t *testing.T) {
+	withSmallAllowances(t, itself, func(s *service) {
+		const keys = 30
+		rev := s.c.write(s.fill(keys, 100<<10)...)
+		time.Sleep(time.Second)
+		release := occupy(s.hub.cfg.Memory, "", false)
+		s.create(watchAll(rev, true))
+		time.Sleep(2 * allowance.Wait)
+		s.c.mu.Lock()
+		fetched := s.c.previous
+		s.c.mu.Unlock()
+		if len(s.resps) != 1 || fetched > keys/2 {
+			t.Errorf("%d responses and %d previous values while the memory is in use", len(s.resps), fetched)
+		}
+		release()
+		if got := s.drain(s.fakeStream); got.events != keys || got.bare > 0 {
+			t.Errorf("%d of %d events, %d bare", got.events, keys, got.bare)
+		}
+	})
+}
+
+// TestStalledClientHoldsOnlyItsResponse: a client that stops reading a large revision does not keep it from others.
 func TestStalledClientHoldsOnlyItsResponse(t *testing.T) {
 	withSmallAllowances(t, itself, func(s *service) {
-		const keys = 75 // building a response takes most of the allowance
+		const keys = 75
 		rev := s.c.write(s.fill(keys, 20<<10)...)
 		time.Sleep(time.Second)
 		stalled := openStream(s.srv, 1)

@@ -505,7 +505,7 @@ func runModel(t testing.TB, o options) (faults []string) {
 	if o.gentle {
 		cfg.StreamBytes, cfg.FanInBytes, cfg.BufferBytes, cfg.Memory = 8<<20, 8<<20, 1<<30, budget.New(0)
 	}
-	if o.tiny { // most responses need a lease, and catching up takes many steps
+	if o.tiny { // most responses need memory, and catching up takes many steps
 		cfg.Memory = budget.New(8000 + rng.Int64N(30000))
 		cfg.StreamBytes = 300 << rng.IntN(5)
 		threshold.Set("budget.smallResponse", 100<<rng.IntN(4))

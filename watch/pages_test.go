@@ -210,26 +210,24 @@ func TestPageOfLostRange(t *testing.T) {
 	})
 }
 
-// TestPagesAreChargedOnce: a response does not pay again for values in pages, and keeps those charged while it is stalled.
-func TestPagesAreChargedOnce(t *testing.T) {
-	const keys, valueBytes = 1000, 3000 // twice this exceeds an allowance
+// TestStalledResponseHoldsNoPages: it pays for its values itself, so its pages give way to large revisions.
+func TestStalledResponseHoldsNoPages(t *testing.T) {
+	const keys, valueBytes = 1000, 3000
 	withSmallAllowances(t, (&distantSource{}).over, func(s *service) {
 		deletes, stalled := s.fill(keys, valueBytes), s.watchFrom("a", 0, 1)
 		rev := s.c.write(deletes...)
-		time.Sleep(3 * history.WindowKept)
-		if s.hub.largeRevisions.Used() < 1<<20 {
-			t.Error("the pages of an unsent response are not charged")
+		time.Sleep(time.Second)
+		if cached := s.hub.largeRevisions.Used(); cached < 1<<20 {
+			t.Errorf("only %d bytes of pages are cached", cached)
 		}
 		var reserved int64
-		if err := s.hub.previous.Reserve(&reserved, 2<<20, 2<<20); err != nil {
-			t.Errorf("they leave less than half of the allowance to large revisions: %v", err)
-		}
-		s.hub.largeRevisions.Release(&reserved)
-		s.awaitAll(stalled, rev, prevKV)
-		time.Sleep(time.Second)
 		if err := s.hub.previous.Reserve(&reserved, 4<<20, 4<<20); err != nil {
-			t.Errorf("unused pages are not evicted: %v", err)
+			t.Errorf("the pages are not evicted: %v", err)
 		}
 		s.hub.largeRevisions.Release(&reserved)
+		if bytes := watchBytes(s.hub.cfg.Memory); bytes < keys*valueBytes {
+			t.Errorf("only %d bytes are charged for the response", bytes)
+		}
+		s.awaitAll(stalled, rev, prevKV)
 	})
 }

@@ -25,6 +25,22 @@ type replay struct {
 	bytes int64             // the size of part
 }
 
+// pause limits a replay to a quarter of a CPU while writers need the CPUs, like diskio.Job.Yield, but without holding a
+// worker. A replay that would then fall further behind does not pause.
+type pause struct {
+	current ids.Revision // after the last pass
+	until   time.Time
+}
+
+// passed sets the pause after a pass that advanced by moved revisions. short means that CPUs are short.
+func (p *pause) passed(took time.Duration, moved, current ids.Revision, short bool) {
+	written := current - p.current
+	p.current = current
+	if short && written > 0 && moved > 4*written {
+		p.until = time.Now().Add(min(3*took, time.Second)) // well within history.WindowKept
+	}
+}
+
 // read reads a new window, and sends it to this watcher and to those that have come to wait for it.
 func (c *catchUp) read(ctx context.Context, m *fanIn, win *history.Window) {
 	h := m.h
@@ -44,19 +60,19 @@ func (c *catchUp) read(ctx context.Context, m *fanIn, win *history.Window) {
 	begun := time.Now()
 	revisions, err := pass.Read(ctx)
 	if err == nil {
-		c.elastic.passed(time.Since(begun), revisions, h.src.Current(), h.processors.Short())
+		c.pause.passed(time.Since(begun), revisions, h.src.Current(), h.processors.Short())
 	}
-	h.after(max(0, time.Until(c.elastic.until))+backlogKept, m.endPass)
+	h.after(max(0, time.Until(c.pause.until))+backlogKept, m.endPass)
 	if err != nil {
 		c.failed(m, win, err)
 		return
 	}
-	pause := c.elastic
+	shared := c.pause
 	x, cursors := pass.Publish()
 	for _, o := range catchUpsOf(cursors) {
 		o.failures = 0
 		o.starved = time.Time{}
-		o.elastic = pause
+		o.pause = shared
 		if o.send(m, win, x) {
 			o.Schedule()
 		}

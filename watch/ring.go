@@ -29,9 +29,6 @@ const (
 	backlogKept = 5 * time.Second
 	// moveKept is how long a new fan-in keeps a backlog for the watchers that move to it.
 	moveKept = 3 * time.Second
-	// reachMax limits, in revisions, how far behind a watcher may be and still count as almost caught up; see
-	// withinReach.
-	reachMax = 1 << 16
 )
 
 // The bounds of a ring without its backlog.
@@ -106,8 +103,6 @@ func (b *backlog) add(e *event.Released) {
 	}
 	b.events = append(b.events, e)
 	b.count(event.Size(e.Event), e.Hold())
-	e.Backlogged.Store(true)
-	e.Trim()
 	for len(b.events) > 0 && b.overflows() {
 		b.dropOldest()
 	}
@@ -125,7 +120,6 @@ func (b *backlog) dropOldest() {
 	b.events[0] = nil
 	b.events = b.events[1:]
 	b.low = oldest.Rev
-	oldest.Backlogged.Store(false)
 	b.count(-event.Size(oldest.Event), -oldest.Release())
 }
 
@@ -244,14 +238,4 @@ func (m *fanIn) endPass() {
 		m.h.backlogs.active.Add(-1)
 		r.backlog.trim()
 	}
-}
-
-// withinReach reports whether a watcher at pos has almost caught up: it is behind the backlog by no more revisions than
-// a full backlog holds. Pausing such a watcher would only let the backlog overflow.
-func (m *fanIn) withinReach(pos ids.Revision) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	r := &m.mu.ring
-	perByte := float64(m.at()-r.backlog.low) / float64(max(1, r.bytes+r.backlog.bytes))
-	return float64(r.backlog.low-pos) <= min(reachMax, perByte*float64(m.h.backlogShare()))
 }

@@ -144,25 +144,3 @@ func TestPassFailsWithAnyRange(t *testing.T) {
 		}
 	}, manyBounds()...)
 }
-
-// TestNoPauseWithinReach: a watcher that is due to pause joins instead if the ring can take it.
-func TestNoPauseWithinReach(t *testing.T) {
-	src := &hookedSource{}
-	withSource(t, Config{HistoryBytes: 8 << 20}, src.over, func(s *service) {
-		src.onRead = func(ids.Span) error {
-			s.hub.slow.Lock()
-			defer s.hub.slow.Unlock()
-			for c := range s.hub.slow.catchUps {
-				c.elastic.until = time.Now().Add(time.Hour)
-			}
-			return nil
-		}
-		s.load(10*readTrip, func() {}) // more than one window
-		s.create(watchAll(1, false))
-		s.load(10*readTrip, func() {})
-		s.awaitAll(s.fakeStream, 1, 0)
-		if m := s.hub.runs()[0]; m.withinReach(m.at() - 10_000) {
-			s.t.Error("120 MiB of history are within reach")
-		}
-	})
-}

@@ -24,7 +24,7 @@ func (h *Hub) newStreams(watcherMemory *budget.Broker) *stream.Server {
 	return stream.NewServer(stream.Config{
 		Context: h.ctx, After: h.after, Source: h.src,
 		Ordering: ordering{h}, Previous: h.previous, Followers: h.followers,
-		Buffers: cfg.Buffers, Outbox: h.outbox, WatcherMemory: watcherMemory, LargeResponses: h.largeResponses,
+		Buffers: cfg.Buffers, Memory: cfg.Memory, WatcherMemory: watcherMemory, MaxResponseBytes: h.largeRevisions.Capacity,
 		StreamBytes: cfg.StreamBytes, MaxRequestBytes: cfg.MaxRequestBytes, ProgressInterval: cfg.ProgressInterval,
 		Guard: cfg.Guard, Client: h.clientOf, History: cfg.History, AwaitPermissions: cfg.AwaitPermissions,
 		Heat: cfg.Heat, Log: h.log,

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/api/grpcserver/grpcabort"
 	"github.com/pontoon-kv/pontoon/api/grpcserver/grpccompress"
+	"github.com/pontoon-kv/pontoon/api/grpcserver/grpccork"
 	"github.com/pontoon-kv/pontoon/api/intake"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -32,6 +33,7 @@ type call struct {
 	inbox    *inbox // queues the messages of a stream; nil for a unary call
 
 	decoded intake.Decoded // memory reserved for the decoded request, or for a stream's last message
+	corked  bool           // see grpccork; it belongs to the goroutine that sends
 
 	// These are guarded by conn.mu.
 	requestEnded bool
@@ -176,6 +178,11 @@ func (t transportStream) StreamID() uint32 { return t.s.id }
 
 // Abort implements grpcabort.Stream.
 func (t transportStream) Abort(st *status.Status) { t.s.conn.abort(t.s, st) }
+
+var _ grpccork.Stream = transportStream{}
+
+// Cork implements grpccork.Stream.
+func (t transportStream) Cork(more bool) { t.s.corked = more }
 
 // SetHeader implements grpc.ServerTransportStream.
 func (t transportStream) SetHeader(md metadata.MD) error { return t.s.setHeader(md) }

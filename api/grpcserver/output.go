@@ -343,7 +343,11 @@ func (c *conn) send(s *call, m encoded) error {
 	if !s.head.method.info.IsClientStream {
 		s.ahead = m.bytes
 	}
+	leftToNext := s.corked && s.queued == 0
 	c.mu.Unlock()
+	if leftToNext {
+		return nil
+	}
 	c.flushOnce()
 	for {
 		c.mu.Lock()

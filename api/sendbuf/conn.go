@@ -29,6 +29,8 @@ type clientConn struct {
 	held   map[*held]struct{} // guarded by mu
 	closed bool               // guarded by mu
 	user   string             // guarded by mu: the first user that was sent a counted answer
+
+	watches map[*budget.Handoff]struct{} // guarded by mu: its watch streams
 }
 
 // clientAddr is the address by which a handler finds its connection.
@@ -160,12 +162,30 @@ func (c *clientConn) answers() []*held {
 	return slices.Collect(maps.Keys(c.held))
 }
 
-// usageOf returns what answers hold of some classes.
-func usageOf(answers []*held, classes budget.Classes) (used usage) {
+func (c *clientConn) addWatch(watch *budget.Handoff) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.watches == nil {
+		c.watches = map[*budget.Handoff]struct{}{}
+	}
+	c.watches[watch] = struct{}{}
+}
+
+func (c *clientConn) removeWatch(watch *budget.Handoff) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.watches, watch)
+}
+
+func (c *clientConn) watchStreams() []*budget.Handoff {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Collect(maps.Keys(c.watches))
+}
+
+// usageOf returns what answers hold.
+func usageOf(answers []*held) (used usage) {
 	for _, h := range answers {
-		if !classes.Contains(h.class) {
-			continue
-		}
 		h.mu.Lock()
 		bytes := h.grant.Bytes() + h.borrowed
 		h.mu.Unlock()

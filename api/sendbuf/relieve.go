@@ -3,6 +3,7 @@ package sendbuf
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -16,6 +17,11 @@ import (
 const (
 	// StalledAfter is how long a connection or a stream may take nothing while others need its memory.
 	StalledAfter = budget.StalledAfter
+	// OwingStalledAfter replaces StalledAfter for a watch whose client might skip events when it resumes.
+	OwingStalledAfter = 5 * time.Minute
+	// evictionTime is how long requests have to be short of memory before a watch is ended for them. The buffers of
+	// watchers are evicted meanwhile, which may be enough.
+	evictionTime = 2 * time.Second
 	// RelieveEvery is the interval at which Relieve looks for stalled clients.
 	RelieveEvery = time.Second / 2
 	// pausedAfter is when the broker learns that a client is not reading. That must be before the shortest wait for
@@ -26,9 +32,9 @@ const (
 )
 
 // Relieve frees the memory of clients that do not read, while others need it. It first drops the blocks of lists,
-// which can be read again. If that is not enough, it closes stalled connections and unread streams. It runs until ctx is
-// done.
+// which can be read again. If that is not enough, it ends stalled calls or connections. It runs until ctx is done.
 func (u *Tracker) Relieve(ctx context.Context) {
+	var sufficed time.Time // when the node as a whole last had enough memory
 	for clock.Rest(ctx, RelieveEvery) {
 		conns := u.connections()
 		for _, c := range conns {
@@ -39,9 +45,30 @@ func (u *Tracker) Relieve(ctx context.Context) {
 				c.drop(time.Now().Add(-droppedAfter))
 			}
 		}
+		if sufficed.IsZero() || !u.budget.Needed().Contains(budget.Watches) {
+			sufficed = time.Now()
+		}
+		classes := budget.AllClasses
+		if time.Since(sufficed) < evictionTime {
+			classes &^= 1 << budget.Watches
+		}
 		u.budget.SetUnsent(u.summarize(conns))
-		u.closeStalled(ctx, conns)
+		owners, spared := stalledOwners(conns, u.budget.Needed()&classes)
+		u.mu.Lock()
+		u.spared = spared
+		u.mu.Unlock()
+		u.closeStalled(ctx, owners, classes)
 	}
+}
+
+// SparedWatch returns an error while others wait for the memory of a stalled watch that may not be ended yet.
+func (u *Tracker) SparedWatch() error {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.spared == "" {
+		return nil
+	}
+	return fmt.Errorf("%s has stopped reading at the start of a replay", u.spared)
 }
 
 // usage is the memory that waits for a connection, or for all connections of an owner.
@@ -55,15 +82,17 @@ func (g usage) total() int64 { return g.watches + g.others }
 
 // summarize describes the connections to the broker.
 func (u *Tracker) summarize(conns []*clientConn) (summary budget.Unsent) {
+	var stalled usage
 	owners := map[budget.Party]usage{}
 	for _, c := range conns {
-		used := usageOf(c.answers(), budget.AllClasses)
+		used := usageOf(c.answers())
 		if !c.loopback && c.silence() >= pausedAfter {
-			summary.StalledBytes += used.others
+			stalled = stalled.plus(used)
 		}
 		owner := c.owner()
 		owners[owner] = owners[owner].plus(used)
 	}
+	summary.StalledBytes = u.memoryOf(stalled)
 	for owner, used := range owners {
 		if bytes := u.memoryOf(used); bytes > summary.OwnerBytes {
 			summary.Owner = owner.String()
@@ -88,7 +117,7 @@ type stalledOwner struct {
 	readers []stalledReader // the largest is last
 }
 
-// stalledReader is a stalled connection, or an unread stream of an active one.
+// stalledReader is a stalled connection or call.
 type stalledReader struct {
 	conn    *clientConn
 	call    callRef // zero for the whole connection
@@ -96,22 +125,55 @@ type stalledReader struct {
 	usage   usage
 }
 
-// resumed reports whether the client has taken something since it was found to be stalled.
-func (r stalledReader) resumed() bool {
-	if r.call.id != 0 {
-		return !r.conn.unread(r.call.id)
-	}
-	return r.conn.silence() < StalledAfter
+// silence returns for how long the client has taken nothing.
+func (r stalledReader) silence() time.Duration {
+	return max(r.conn.silence(), r.conn.unreadFor(r.call.id))
 }
 
-// closeStalled closes stalled readers for as long as others need their memory. Each is the largest of the owner
-// that has the most, so many small readers weigh as much as one large one.
-func (u *Tracker) closeStalled(ctx context.Context, conns []*clientConn) {
-	needed := u.budget.Needed()
-	if needed == 0 {
-		return
+// owes reports whether closing the reader would end a watch whose client might then skip events.
+func (r stalledReader) owes() bool {
+	if r.call.abortable == nil {
+		return slices.ContainsFunc(r.conn.watchStreams(), watchOwes)
 	}
-	owners := stalledOwners(conns, needed)
+	watch := r.answers[0].watch
+	return watch != nil && watchOwes(watch)
+}
+
+func watchOwes(watch *budget.Handoff) bool {
+	owes := watch.Owes.Load()
+	return owes != nil && (*owes)()
+}
+
+// wanted returns the reader's memory that others are waiting for. needed are the classes that requests are short of.
+func (r stalledReader) wanted(needed budget.Classes, byOtherConn bool) usage {
+	var answers []*held
+	for _, h := range r.answers {
+		if needed.Contains(h.class) || h.response != nil && h.response.Awaited(byOtherConn) {
+			answers = append(answers, h)
+		}
+	}
+	return usageOf(answers)
+}
+
+// reclaimable returns the memory for which the reader may be closed now. If it is spared only because it owes a
+// response, spared is true.
+func (r stalledReader) reclaimable(needed budget.Classes) (used usage, spared bool) {
+	used = r.wanted(needed, false)
+	switch silence := r.silence(); {
+	case used.total() == 0 || silence < StalledAfter:
+		return usage{}, false
+	case !r.owes():
+		return used, false
+	case silence < OwingStalledAfter:
+		return usage{}, true
+	}
+	used = r.wanted(needed, true) // its own connection would gain nothing
+	return used, used.total() == 0
+}
+
+// closeStalled closes stalled readers for as long as others need their memory, of the given classes. Each is the largest
+// of the owner that has the most, so many small readers weigh as much as one large one.
+func (u *Tracker) closeStalled(ctx context.Context, owners []*stalledOwner, classes budget.Classes) {
 	for len(owners) > 0 {
 		o := slices.MaxFunc(owners, func(a, b *stalledOwner) int { return cmp.Compare(u.memoryOf(a.usage), u.memoryOf(b.usage)) })
 		r := o.pop()
@@ -119,11 +181,11 @@ func (u *Tracker) closeStalled(ctx context.Context, conns []*clientConn) {
 			owners = slices.DeleteFunc(owners, func(other *stalledOwner) bool { return other == o })
 		}
 		// Earlier closes may have freed enough, and the client may have resumed meanwhile.
-		bytes := usageOf(r.answers, u.budget.Needed()).total()
-		if bytes == 0 || r.resumed() {
+		used, _ := r.reclaimable(u.budget.Needed() & classes)
+		if used.total() == 0 {
 			continue
 		}
-		u.closeReader(r, bytes)
+		u.closeReader(r, used.total())
 		if !clock.Sleep(ctx, closePause) {
 			return
 		}
@@ -143,12 +205,16 @@ func (u *Tracker) closeReader(r stalledReader, bytes int64) {
 	_ = c.Close()
 }
 
-// stalledOwners groups the stalled readers that hold memory of the given classes.
-func stalledOwners(conns []*clientConn, classes budget.Classes) []*stalledOwner {
+// stalledOwners groups the stalled readers whose memory is needed. spared is the owner of one that has to stay, if any.
+func stalledOwners(conns []*clientConn, needed budget.Classes) (all []*stalledOwner, spared string) {
 	owners := map[budget.Party]*stalledOwner{}
 	for _, c := range conns {
 		for _, r := range c.stalledReaders() {
-			r.usage = usageOf(r.answers, classes)
+			var owes bool
+			r.usage, owes = r.reclaimable(needed)
+			if owes {
+				spared = max(spared, c.owner().String()) // the same one each time
+			}
 			if r.usage.total() == 0 {
 				continue
 			}
@@ -165,19 +231,27 @@ func stalledOwners(conns []*clientConn, classes budget.Classes) []*stalledOwner 
 	for _, o := range owners {
 		slices.SortFunc(o.readers, func(a, b stalledReader) int { return cmp.Compare(a.usage.total(), b.usage.total()) })
 	}
-	return slices.Collect(maps.Values(owners))
+	return slices.Collect(maps.Values(owners)), spared
 }
 
-// stalledReaders returns the connection if it is stalled, and otherwise its unread streams.
+// stalledReaders returns the stalled calls of a connection, so that its watches end only for their own memory. A stalled
+// connection without watches is one reader, because its next calls would only stall too.
 func (c *clientConn) stalledReaders() (readers []stalledReader) {
 	if c.loopback {
 		return nil
 	}
-	if c.silence() >= StalledAfter {
+	if c.silence() >= StalledAfter && len(c.watchStreams()) == 0 {
 		return []stalledReader{{conn: c, answers: c.answers()}}
 	}
-	for _, answers := range c.unreadStreams() {
-		readers = append(readers, stalledReader{conn: c, call: answers[0].call, answers: answers})
+	calls := map[uint32][]*held{}
+	for _, h := range c.answers() {
+		calls[h.call.id] = append(calls[h.call.id], h)
+	}
+	for _, answers := range calls {
+		r := stalledReader{conn: c, call: answers[0].call, answers: answers}
+		if r.silence() >= StalledAfter {
+			readers = append(readers, r)
+		}
 	}
 	return readers
 }
@@ -201,7 +275,7 @@ func (u *Tracker) connections() []*clientConn {
 // Clients returns the clients with unsent responses, those with most bytes first.
 func (u *Tracker) Clients() (all []*pontoonpb.MemoryClient) {
 	for _, c := range u.connections() {
-		if bytes := usageOf(c.answers(), budget.AllClasses).total(); bytes > 0 {
+		if bytes := usageOf(c.answers()).total(); bytes > 0 {
 			all = append(all, &pontoonpb.MemoryClient{
 				Address: c.RemoteAddr().String(), Unsent: bytes, StalledMs: c.silence().Milliseconds(),
 			})

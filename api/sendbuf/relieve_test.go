@@ -139,30 +139,38 @@ func TestRelieveSparesLiveConnections(t *testing.T) {
 	})
 }
 
-// Some requests cannot wait, and watchers wait outside of the broker. Both need stalled clients to be disconnected.
+// Some requests cannot wait. They too need stalled clients to be disconnected.
 func TestRelieveWithoutWaitingRequests(t *testing.T) {
 	withRelief(t, func(t *testing.T, u *Tracker) {
 		lists := unread(u, 2, "", budget.Lists, 55*mib)
-		watches := unread(u, 1, "", budget.Watches, mib)
 		time.Sleep(2 * StalledAfter)
-
-		outbox := budget.NewOutbox(u.budget)
-		for range 2 { // the second one takes the overdraft
-			outbox.Admit(budget.Party{}, budget.Footprint{Private: 11 * mib}, nil)
-		}
-		ticket := outbox.Wait(budget.Party{}, 11*mib, func() {})
-		time.Sleep(time.Second)
-		ticket.Close()
-		if countClosed(watches) != 1 || countClosed(lists) != 0 {
-			t.Errorf("for a watcher, closed %d watches and %d lists", countClosed(watches), countClosed(lists))
-		}
-
 		if g := u.budget.Hold(budget.Lists, budget.Flow{}, 0); g.More(20 * mib) {
 			t.Fatal("there is memory for another list")
 		}
 		time.Sleep(time.Second)
 		if n := countClosed(lists); n != 1 {
 			t.Errorf("for a failed list, closed %d lists, want 1", n)
+		}
+	})
+}
+
+// A watch is ended for other requests only if they still wait after the buffers of watchers could be evicted.
+func TestWatchOutlastsBriefShortage(t *testing.T) {
+	withRelief(t, func(t *testing.T, u *Tracker) {
+		watches := unread(u, 1, "", budget.Watches, 60*mib)
+		time.Sleep(2 * StalledAfter)
+		for _, evicted := range []bool{true, false} {
+			const buffers = 40 * mib
+			u.budget.Count(budget.Watches, buffers)
+			if evicted {
+				time.AfterFunc(time.Second, func() { u.budget.Count(budget.Watches, -buffers) })
+			}
+			g, err := u.budget.Take(t.Context(), budget.Lists, budget.Flow{}, 30*mib)
+			if ended := countClosed(watches) > 0; err != nil || ended == evicted {
+				t.Errorf("buffers evicted: %v, watch ended: %v, list: %v", evicted, ended, err)
+			}
+			g.Done()
+			time.Sleep(time.Minute)
 		}
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/pontoon-kv/pontoon/api/grpcserver/grpccompress"
+	"github.com/pontoon-kv/pontoon/api/grpcserver/grpccork"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -21,18 +22,25 @@ func (u *Tracker) Stream(next grpc.StreamServerInterceptor) grpc.StreamServerInt
 	return func(
 		srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler,
 	) error {
-		return next(srv, u.newStream(ss, info.FullMethod), info, handler)
+		s := u.newStream(ss, info.FullMethod)
+		if s.class == budget.Watches && s.conn != nil {
+			s.conn.addWatch(&s.handoff)
+			defer s.conn.removeWatch(&s.handoff)
+		}
+		return next(srv, s, info, handler)
 	}
 }
 
-// countedStream charges the messages of a stream until the client has them. Each is paid for in one way: by the lease
+// countedStream charges the messages of a stream until the client has them. Each is paid for in one way: by the memory
 // that a watch has taken for it, from the stream's reservation, or by a grant of its own.
 type countedStream struct {
 	grpc.ServerStream
-	u     *Tracker
-	ctx   context.Context
-	class budget.Class
-	relay *relay // nil unless the client is the JSON gateway
+	u      *Tracker
+	ctx    context.Context
+	class  budget.Class
+	relay  *relay          // nil unless the client is the JSON gateway
+	conn   *clientConn     // the client's own, also through the gateway; nil if it is unknown
+	corker grpccork.Stream // nil with grpc-go
 
 	handoff     budget.Handoff
 	reservation *reservation // nil unless the handler has called Reserve
@@ -48,23 +56,25 @@ type streamKey struct{}
 
 func (u *Tracker) newStream(ss grpc.ServerStream, method string) *countedStream {
 	ctx := ss.Context()
-	s := &countedStream{ServerStream: ss, u: u, class: budget.System, relay: u.relayOf(ctx)}
+	s := &countedStream{ServerStream: ss, u: u, class: budget.System, relay: u.relayOf(ctx), conn: connOf(ctx)}
+	s.corker, _ = grpc.ServerTransportStreamFromContext(ctx).(grpccork.Stream)
 	switch method {
 	case pb.Watch_Watch_FullMethodName:
 		s.class = budget.Watches
-		conn := connOf(ctx)
-		s.batches = conn != nil && conn.queuesMessages
+		s.batches = s.conn != nil && s.conn.queuesMessages
 	case pb.KV_RangeStream_FullMethodName:
 		s.class = budget.Lists
 	case pb.Maintenance_Snapshot_FullMethodName, pontoonpb.Admin_SnapshotSave_FullMethodName:
 		s.class = budget.Backups
 	}
 	if s.relay != nil {
+		s.conn = s.relay.conn
 		s.batches = true
 		s.handoff.Copies = jsonCopies
 	} else if grpccompress.Enabled(ctx) {
 		s.handoff.Copies = 1
 	}
+	s.handoff.Conn = s.conn
 	s.ctx = context.WithValue(budget.WithHandoff(ctx, &s.handoff), streamKey{}, s)
 	return s
 }
@@ -79,6 +89,9 @@ func (s *countedStream) SendMsg(m any) error {
 		return s.ServerStream.SendMsg(m)
 	}
 	h := s.charge(message)
+	if s.corker != nil {
+		s.corker.Cork(s.handoff.More && h == nil) // a counted message may be waited for
+	}
 	if s.relay != nil {
 		return s.sendRelayed(message, h)
 	}
@@ -92,6 +105,9 @@ func (s *countedStream) SendMsg(m any) error {
 	if err := s.ServerStream.SendMsg(&envelope{message, s.u.newAnswer(s.ctx, h, nil)}); err != nil {
 		return err
 	}
+	if h.response != nil {
+		return s.await(h)
+	}
 	// While memory is short, a stream may not fill all of the queue that grpc-go allows it.
 	if previous != nil && !s.u.budget.Has(s.class, CountedBytes) {
 		return s.await(previous)
@@ -101,8 +117,8 @@ func (s *countedStream) SendMsg(m any) error {
 
 // charge returns the memory of a message, or nil if it is too small to count.
 func (s *countedStream) charge(m proto.Message) *held {
-	if lease := s.handoff.Take(); lease != nil {
-		return s.newHeld(int64(proto.Size(m)), lease.Release)
+	if s.handoff.Memory != nil {
+		return s.newHeld(int64(proto.Size(m)), func() {}) // the handler releases it once SendMsg has returned
 	}
 	size := SizeOf(m)
 	if size >= CountedBytes {
@@ -131,7 +147,12 @@ func (s *countedStream) charge(m proto.Message) *held {
 }
 
 func (s *countedStream) newHeld(bytes int64, release func()) *held {
-	return &held{class: s.class, borrowed: bytes, release: release, ended: make(chan struct{})}
+	h := &held{class: s.class, borrowed: bytes, release: release, ended: make(chan struct{})}
+	if s.class == budget.Watches {
+		h.watch = &s.handoff
+		h.response = s.handoff.Memory
+	}
+	return h
 }
 
 // await waits until a message is sent.

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/api/gateway"
 	"github.com/pontoon-kv/pontoon/api/grpcserver"
@@ -17,28 +18,29 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/test/bufconn"
 )
 
-// eventSource sends each stream the same value a number of times. Like package watch, it takes leases for large ones.
+// eventSource sends each stream the same value a number of times. Like package watch, it takes memory for large ones.
 type eventSource struct {
 	pb.UnimplementedWatchServer
-	outbox *budget.Outbox
+	memory *budget.Broker
 	value  []byte
 	events int
+	corked bool // all events are one flush
 	sent   atomic.Int64
 }
 
 func (s *eventSource) Watch(out pb.Watch_WatchServer) error {
 	handoff := budget.HandoffOf(out.Context())
 	for range s.events {
-		var lease *budget.Lease
 		if len(s.value) >= CountedBytes {
-			footprint := budget.Footprint{Private: int64(handoff.Copies * len(s.value)), Shared: [][]byte{s.value}}
-			lease = s.outbox.Admit(budget.Party{}, footprint, nil)
+			handoff.Memory = s.memory.NewResponse(budget.Party{}, handoff, false)
+			handoff.Memory.Add(budget.Footprint{Private: int64(handoff.Copies * len(s.value)), Shared: [][]byte{s.value}})
 		}
-		handoff.Offer(lease)
+		handoff.More = s.corked && int(s.sent.Load()) < s.events-1
 		err := out.Send(&pb.WatchResponse{Events: []*mvccpb.Event{{Kv: &mvccpb.KeyValue{Value: s.value}}}})
-		lease.Release()
+		handoff.Memory.Release()
 		if err != nil {
 			return err
 		}
@@ -70,7 +72,7 @@ func newStreamServer(u *Tracker, grpcGo bool) streamServer {
 
 // serveEvents serves a source on the returned loopback, until the test ends.
 func serveEvents(t *testing.T, u *Tracker, source *eventSource, grpcGo, forGateway bool) *grpc.ClientConn {
-	source.outbox = budget.NewOutbox(u.budget)
+	source.memory = u.budget
 	server := newStreamServer(u, grpcGo)
 	pb.RegisterWatchServer(server, source)
 	loop, err := gateway.NewLoopback(nil, grpc.WithStreamInterceptor(u.TranslatedStream))
@@ -139,6 +141,52 @@ func TestSmallMessagesCountInBatches(t *testing.T) {
 			t.Errorf("%d bytes are counted after the stream has ended", bytes)
 		}
 	})
+}
+
+// countingListener counts the writes to its connections.
+type countingListener struct {
+	net.Listener
+	writes *atomic.Int64
+}
+
+type countingConn struct {
+	net.Conn
+	writes *atomic.Int64
+}
+
+func (l countingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	return countingConn{conn, l.writes}, err
+}
+
+func (c countingConn) Write(b []byte) (int, error) {
+	c.writes.Add(1)
+	return c.Conn.Write(b)
+}
+
+// The messages of a flush share a write, and all of them arrive, even if they exceed the client's window.
+func TestMessagesOfFlushShareWrite(t *testing.T) {
+	for _, events := range []int{100, 2000} {
+		synctest.Test(t, func(t *testing.T) {
+			u := newTestTracker(budget.New(testLimit))
+			server, l := newStreamServer(u, false), bufconn.Listen(mib)
+			pb.RegisterWatchServer(server, &eventSource{value: make([]byte, 100), events: events, corked: true})
+			var writes atomic.Int64
+			go func() { _ = server.Serve(countingListener{l, &writes}) }()
+			defer time.Sleep(time.Minute) // for the paced reads
+			defer server.Stop()
+			s, err := dialPaced(t, l, fastLink).Watch(t.Context())
+			for i := 0; i < events && err == nil; i++ {
+				_, err = s.Recv()
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			if events == 100 && writes.Load() > 5 { // the others belong to the handshake
+				t.Errorf("%d messages took %d writes", events, writes.Load())
+			}
+		})
+	}
 }
 
 // pausedWriter is an HTTP client that reads nothing until resume is closed.

@@ -19,7 +19,7 @@ import (
 //   - It has not had its turn yet. Both gRPC servers serve the streams that have an open window in rotation.
 
 // errUnread ends a call whose client is not reading it. In the middle of a message, grpc-go reports codes.Internal instead.
-// Watches resume after either code.
+// Most clients resume their watches after either code.
 var errUnread = status.New(codes.Unavailable, "pontoon: the client was not reading this response, and others needed its memory")
 
 // callRef identifies the HTTP/2 stream of a call. The zero value stands for an unknown one.
@@ -126,17 +126,19 @@ func (p *progress) untrack(id uint32) {
 	}
 }
 
-// unread reports whether the client has refused to take anything of a stream for StalledAfter.
-func (p *progress) unread(id uint32) bool {
+// unreadFor returns for how long the client has refused to take anything of a stream.
+func (p *progress) unreadFor(id uint32) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	r := &p.rotation
 	s := r.streams[id]
 	if s == nil {
-		return false
+		return 0
 	}
-	awaitsTurn := r.round-s.round <= roundsMissed && time.Since(r.movedAt) < StalledAfter
-	return !awaitsTurn && time.Since(s.took) >= StalledAfter
+	if awaitsTurn := r.round-s.round <= roundsMissed && time.Since(r.movedAt) < StalledAfter; awaitsTurn {
+		return 0
+	}
+	return time.Since(s.took)
 }
 
 // queued starts to follow the stream of an answer that gRPC is about to send.
@@ -147,17 +149,4 @@ func (c *clientConn) queued(h *held) {
 		h.tracked = true
 		c.track(h.call.id)
 	}
-}
-
-// unreadStreams returns the answers of each unread stream.
-func (c *clientConn) unreadStreams() map[uint32][]*held {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	streams := map[uint32][]*held{}
-	for h := range c.held {
-		if h.tracked && c.unread(h.call.id) {
-			streams[h.call.id] = append(streams[h.call.id], h)
-		}
-	}
-	return streams
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,39 +22,41 @@ import (
 )
 
 // valueSource answers each request with a new value, whose size is the request's watch ID. Like package watch, it waits
-// for a lease.
+// for memory. A stream owes its response to a request with a start revision.
 type valueSource struct {
 	pb.UnimplementedWatchServer
-	outbox *budget.Outbox
+	memory *budget.Broker
 }
 
 func (s *valueSource) Watch(out pb.Watch_WatchServer) error {
+	var owed atomic.Bool
+	owes := owed.Load
+	budget.HandoffOf(out.Context()).Owes.Store(&owes)
 	for {
 		req, err := out.Recv()
 		if err != nil {
 			return err
 		}
+		owed.Store(req.GetCreateRequest().StartRevision > 0)
 		if err := s.send(out, req.GetCreateRequest().WatchId); err != nil {
 			return err
 		}
+		owed.Store(false)
 	}
 }
 
 func (s *valueSource) send(out pb.Watch_WatchServer, bytes int64) error {
 	ctx := out.Context()
 	if bytes >= CountedBytes {
-		ready := make(chan struct{}, 2)
-		ticket := s.outbox.Wait(budget.Party{}, bytes, func() { ready <- struct{}{} })
-		defer ticket.Close()
-		select {
-		case <-ready:
-		case <-ctx.Done():
-			return ctx.Err()
+		handoff := budget.HandoffOf(ctx)
+		memory := s.memory.NewResponse(budget.Party{}, handoff, false)
+		defer memory.Release()
+		if err := memory.Reserve(ctx, bytes); err != nil {
+			return err
 		}
-		lease := s.outbox.Admit(budget.Party{}, budget.Footprint{Private: bytes}, ticket)
-		defer lease.Release()
-		budget.HandoffOf(ctx).Offer(lease)
-		defer budget.HandoffOf(ctx).Offer(nil)
+		memory.Add(budget.Footprint{Private: bytes})
+		handoff.Memory = memory
+		defer func() { handoff.Memory = nil }()
 	}
 	value := make([]byte, bytes)
 	rand.Read(value)
@@ -80,7 +83,7 @@ func onBothServers(t *testing.T, f func(t *testing.T, u *Tracker, grpcGo bool, d
 		t.Run(fmt.Sprint("grpc-go=", grpcGo), func(t *testing.T) {
 			withRelief(t, func(t *testing.T, u *Tracker) {
 				server, l := newStreamServer(u, grpcGo), bufconn.Listen(8<<10)
-				pb.RegisterWatchServer(server, &valueSource{outbox: budget.NewOutbox(u.budget)})
+				pb.RegisterWatchServer(server, &valueSource{memory: u.budget})
 				go func() { _ = server.Serve(l) }()
 				t.Cleanup(func() {
 					server.Stop()
@@ -138,13 +141,13 @@ func keepActive(t *testing.T, client pb.WatchClient, bytes int64) <-chan error {
 	return ended
 }
 
-// Unread streams of an active connection fill the outbox and its overdraft. They stay until another client needs that
+// Unread streams of an active connection take the overdraft and other memory. They stay until another client needs that
 // memory. Then they end with an error that clients retry, and only grpc-go closes their connection.
 func TestUnreadStreamsOfActiveConnection(t *testing.T) {
 	for name, opts := range map[string][]grpc.CallOption{"plain": nil, "gzip": {grpc.UseCompressor(gzip.Name)}} {
 		t.Run(name, func(t *testing.T) {
 			onBothServers(t, func(t *testing.T, u *Tracker, grpcGo bool, dial func(int) pb.WatchClient) {
-				const oversized = 11 * mib // more than a user may hold
+				const oversized = 36 * mib // more than a user may hold
 				client := dial(fastLink)
 				active := keepActive(t, client, 10)
 				first := ask(t, client, oversized, opts...)
@@ -179,11 +182,17 @@ func TestUnreadStreamsOfActiveConnection(t *testing.T) {
 	}
 }
 
-// needWatchMemory makes a watcher wait until the test ends.
+// needWatchMemory makes a watcher of the streams' user wait whenever they hold any memory, until the test ends.
 func needWatchMemory(t *testing.T, u *Tracker) {
-	outbox := budget.NewOutbox(u.budget)
-	outbox.Admit(budget.Party{}, budget.Footprint{Private: 21 * mib}, nil)
-	t.Cleanup(outbox.Wait(budget.Party{}, 21*mib, func() {}).Close)
+	const userShare = testLimit / 2 * 7 / 8 / 2
+	time.Sleep(time.Second) // the streams take their memory first
+	go func() {
+		for waiting := true; waiting; time.Sleep(RelieveEvery / 10) {
+			waiter := u.budget.NewResponse(budget.Party{}, &budget.Handoff{}, false)
+			waiting = waiter.Reserve(t.Context(), userShare) == nil
+			waiter.Release()
+		}
+	}()
 }
 
 // An unread stream stays while nobody waits. Then it ends, although another stream keeps taking large responses.
@@ -197,10 +206,9 @@ func TestUnreadStreamBesideBusyOne(t *testing.T) {
 			t.Errorf("only %d bytes are left while nobody is waiting", bytes)
 		}
 		needWatchMemory(t, u)
-		before := u.budget.Granted(budget.Watches)
 		time.Sleep(2 * RelieveEvery)
-		if freed := before - u.budget.Granted(budget.Watches); freed < mib/2 {
-			t.Errorf("%d bytes were freed", freed)
+		if clients := u.Clients(); len(clients) > 0 {
+			t.Errorf("%v is left", clients)
 		}
 	})
 }
@@ -237,12 +245,12 @@ func TestStreamBehindFullSocket(t *testing.T) {
 		_ = http2.NewFramer(c, nil).WriteData(1, false, []byte("its whole window"))
 		time.Sleep(StalledAfter)
 		c.rotation.delivered(c.frames.offset - 1)
-		if c.unread(1) {
+		if c.unreadFor(1) >= StalledAfter {
 			t.Error("the stream is unread before the client has its frame")
 		}
 		time.Sleep(StalledAfter)
 		c.rotation.delivered(c.frames.offset)
-		if !c.unread(1) {
+		if c.unreadFor(1) < StalledAfter {
 			t.Error("the stream is not unread afterwards")
 		}
 	})

@@ -8,8 +8,8 @@
 //	             budget ◄── answer.Put ◄── gRPC has written a buffer, or has given it up
 //
 // Streams are in stream.go, and JSON in json.go and relay.go. Each answer belongs to a connection, which records
-// whether its client is reading (progress.go). If it is not, and others need the memory, it is closed (relieve.go).
-// An unread stream of an active connection is treated likewise (unread.go).
+// whether its client is reading (progress.go). So does each call (unread.go). If the client is not reading, and others
+// need the memory, its call is ended or its connection is closed (relieve.go).
 package sendbuf
 
 import (
@@ -52,8 +52,9 @@ type Tracker struct {
 	relays    sync.Map // ID → *relay
 	lastRelay atomic.Uint64
 
-	mu    sync.Mutex
-	conns map[*clientConn]struct{} // guarded by mu: those with answers that wait
+	mu     sync.Mutex
+	conns  map[*clientConn]struct{} // guarded by mu: those with answers that wait
+	spared string                   // guarded by mu: see SparedWatch
 }
 
 // NewTracker counts answers against a budget. isList selects the requests whose handlers get a Pending. userOf returns
@@ -74,11 +75,13 @@ type answer struct {
 
 // held is what an answer still holds. It does not keep the answer in memory.
 type held struct {
-	conn    *clientConn // nil: unknown
-	call    callRef
-	tracked bool // guarded by conn.mu: the connection follows the progress of call
-	answer  weak.Pointer[answer]
-	class   budget.Class
+	conn     *clientConn // nil: unknown
+	call     callRef
+	tracked  bool // guarded by conn.mu: the connection follows the progress of call
+	answer   weak.Pointer[answer]
+	class    budget.Class
+	watch    *budget.Handoff  // nil unless the call is a watch
+	response *budget.Response // nil unless that has taken memory for the message
 	// compressed says that gRPC sends a compressed copy, which is in memory until it returns the last buffer.
 	compressed bool
 	ended      chan struct{} // closed after release; nil without one

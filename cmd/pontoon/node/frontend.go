@@ -366,6 +366,7 @@ func (f *frontend) start() (err error) {
 	clients, _ := listener.ConnLimits()
 	limit := listener.NewLimit(clients, f.n.log)
 	watchConnections(f.n, limit)
+	watchPausedClients(f.n, f.server)
 	for _, l := range c.ClientListeners {
 		if both, ok := l.(*Listener); ok && both.Both {
 			f.serve(l, func(l net.Listener) error { return f.server.ServeBoth(limit.On(l, 0)) })

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
@@ -79,6 +80,13 @@ func watchConnections(n *Node, limit *listener.Limit) {
 	n.problems.WatchError(limit.Rejections.Err, problem.Problem{
 		Kind: kindConnections, Text: "new client connections are being closed", Severe: true,
 		Remedy: "raise the open file limit (ulimit -n, LimitNOFILE), or find the client that leaks connections",
+	})
+}
+
+func watchPausedClients(n *Node, s *api.Server) {
+	n.problems.WatchError(s.SparedWatch, problem.Problem{
+		Kind: kindMemory, Text: "clients are waiting for the memory of a paused watch", Warning: true,
+		Remedy: "find the client with `pontoon debug memory`, and resume or stop it; its watch is ended after 5 minutes",
 	})
 }
 

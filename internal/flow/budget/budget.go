@@ -40,8 +40,8 @@ const (
 	// Writes is for requests that may write, and their responses. Reads is for responses with a few keys.
 	Writes
 	Reads
-	// Watches is for events that are buffered for clients. It never waits: without memory, watchers re-read the
-	// events from history later, charged to CatchUps.
+	// Watches is for events on their way to clients: in Buffers, or in a Response that is being sent. Without memory,
+	// watchers re-read the events from history later, charged to CatchUps.
 	Watches
 	CatchUps
 	// Pieces is for partial results that are read on behalf of other nodes.
@@ -95,7 +95,7 @@ var table = [classes]class{
 	System:   {name: "system"},
 	Writes:   {name: "writes", most: whole, below: whole - piecesShare, wait: time.Second, reserved: true},
 	Reads:    {name: "reads", most: 8, below: whole - piecesShare, wait: time.Second, reserved: true},
-	Watches:  {name: "watches", most: 4, below: 13},
+	Watches:  {name: "watches", most: 8, below: 13},
 	CatchUps: {name: "catch-ups", most: 2, below: 13},
 	Pieces:   {name: "pieces", most: piecesShare},
 	Lists:    {name: "lists", most: 8, below: 12, wait: 5 * time.Second},
@@ -127,7 +127,7 @@ type Broker struct {
 		refused atomic.Int64
 		_       [40]byte // each class has a cache line of its own
 	}
-	waiting atomic.Int32    // waiting requests of all classes
+	waiting atomic.Int32    // waiting requests of all classes but Watches
 	ledgers [classes]ledger // locked before mu
 
 	shortages shortages
@@ -137,6 +137,8 @@ type Broker struct {
 		lines [classes]line
 		above int64          // bytes of the one grant of class Lists that may exceed the class's share
 		held  map[Flow]int64 // bytes held by lists, which change only under this mutex
+
+		sending sending
 	}
 }
 
@@ -144,6 +146,7 @@ type Broker struct {
 func New(limit int64) *Broker {
 	b := &Broker{limit: max(limit, 0)}
 	b.mu.held = map[Flow]int64{}
+	b.mu.sending.senders = map[Party]*sender{}
 	for c := range b.ledgers {
 		b.ledgers[c].accounts = map[Party]*account{}
 	}

@@ -43,11 +43,11 @@ const (
 // BuffersDefault is the limit of Buffers that are given none.
 const BuffersDefault = 256 << 20
 
-// NewBuffers returns buffers that hold up to most bytes, or less if the broker's limit is lower. b may be nil.
+// NewBuffers returns buffers that hold up to most bytes, or half of the class Watches if that is less. b may be nil.
 func NewBuffers(b *Broker, most int64) *Buffers {
 	most = cmp.Or(max(most, 0), BuffersDefault)
 	return &Buffers{
-		broker: b, most: min(most, b.Most(Watches)), epoch: time.Now(),
+		broker: b, most: min(most, b.Most(Watches)/2), epoch: time.Now(),
 		wake: make(chan struct{}, 1), all: map[*Buffer]struct{}{},
 	}
 }
@@ -97,6 +97,9 @@ func (p *Buffers) Run(ctx context.Context) {
 		select {
 		case <-p.wake:
 			p.reclaim()
+			if p.broker.Waiting(Watches) > 0 {
+				p.broker.wake() // other classes may have released memory
+			}
 		case <-ctx.Done():
 			return
 		}
@@ -113,7 +116,9 @@ func (p *Buffers) Excess() int64 {
 }
 
 // RequestsWait reports whether requests of clients are waiting for memory, so that caches should give up theirs.
-func (b *Broker) RequestsWait() bool { return b.Waiting(Writes)+b.Waiting(Reads)+b.Waiting(Lists) > 0 }
+func (b *Broker) RequestsWait() bool {
+	return b.Waiting(Writes)+b.Waiting(Reads)+b.Waiting(Responses)+b.Waiting(Lists)+b.Waiting(Backups) > 0
+}
 
 func (p *Buffers) reclaim() {
 	if p.Excess() <= 0 {

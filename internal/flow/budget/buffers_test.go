@@ -82,6 +82,22 @@ func TestBuffersLimit(t *testing.T) {
 	}
 }
 
+// TestBuffersGiveWayToResponses: large responses shrink the limit, down to its floor.
+func TestBuffersGiveWayToResponses(t *testing.T) {
+	b := New(160 << 20)
+	p := NewBuffers(b, 0)
+	got := []int64{p.Limit() >> 20}
+	for _, bytes := range []int64{30 << 20, 20 << 20, 100 << 20} {
+		if !b.NewResponse(Party{User: fmt.Sprint(bytes)}, &Handoff{}, false).Add(Footprint{Private: bytes}) {
+			t.Fatalf("no memory for %d bytes", bytes)
+		}
+		got = append(got, p.Limit()>>20)
+	}
+	if want := "[40 40 30 5]"; fmt.Sprint(got) != want {
+		t.Errorf("got %v MiB, want %s", got, want)
+	}
+}
+
 // TestBuffersRun: an addition above the high mark starts an eviction at once.
 func TestBuffersRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

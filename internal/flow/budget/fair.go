@@ -100,6 +100,9 @@ func (l *line) push(w *waiter) {
 	if w.grant.class == Lists && b.bytes < a.bytes { // other classes keep their order
 		a = b
 	}
+	if w.response != nil {
+		a = &q.queues[w.response.queue]
+	}
 	if l.waiters.Push(a, &w.entry, w).Len() == 1 {
 		a.served = max(a.served, q.clock)
 	}
@@ -139,6 +142,13 @@ func (l *line) next() (best *waiter) {
 	return best
 }
 
+// serve records that a request has had its turn.
+func (l *line) serve(w *waiter) {
+	l.clock, w.client.clock = w.client.served, w.queue.served
+	w.client.served += w.bytes
+	w.queue.served += w.bytes
+}
+
 // wakeClassLocked grants memory in turns. If the next list does not fit, up to passedMax others are tried for a while.
 func (b *Broker) wakeClassLocked(c Class) {
 	l, passed := &b.mu.lines[c], 0
@@ -157,9 +167,7 @@ func (b *Broker) wakeClassLocked(c Class) {
 			passed++
 			continue
 		}
-		l.clock, w.client.clock = w.client.served, w.queue.served
-		w.client.served += w.bytes
-		w.queue.served += w.bytes
+		l.serve(w)
 		l.remove(w)
 		close(w.done)
 		b.leftLocked(c)

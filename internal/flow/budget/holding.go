@@ -13,7 +13,8 @@ type Party struct {
 	Host string // set instead of User while the user is unknown
 	// Vital separates a user's keep-alives and administrative calls from its other streams.
 	Vital bool
-	// copying separates, in an Outbox, a user's streams whose transport copies values; see Handoff.Party.
+	// copying separates the watch responses whose transport copies values. Copies are never shared, so a few stalled
+	// JSON or compressed streams fill a share, and would delay the user's other streams.
 	copying bool
 }
 

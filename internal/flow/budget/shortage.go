@@ -88,13 +88,11 @@ const AllClasses Classes = 1<<classes - 1
 // Contains reports whether c is in the set.
 func (s Classes) Contains(c Class) bool { return s&(1<<c) != 0 }
 
-// Needed returns the classes whose memory would help the requests and watchers that wait, or that have just failed.
+// Needed returns the classes whose memory would help the requests that wait, or that have just failed. For watchers,
+// see Response.Awaited.
 func (b *Broker) Needed() (needed Classes) {
 	if b.Limit() == 0 {
 		return 0
-	}
-	if b.Waiting(Watches) > 0 {
-		needed |= 1 << Watches // an Outbox has a fixed capacity
 	}
 	for _, c := range [...]Class{Writes, Reads, Responses, CatchUps, Lists, Backups} {
 		bytes, waits := b.demandOf(c)

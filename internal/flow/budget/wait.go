@@ -15,6 +15,8 @@ type waiter struct {
 	since time.Time
 	done  chan struct{}
 
+	response *Response // gets the memory instead of grant, in the class Watches
+
 	entry  fairqueue.Entry[*queue, *waiter]
 	client *client
 	queue  *queue
@@ -150,6 +152,7 @@ func (b *Broker) wakeLocked() {
 	for _, c := range order {
 		b.wakeClassLocked(c)
 	}
+	b.wakeResponsesLocked()
 }
 
 // takeListLocked counts bytes for a list. If the others leave too little of their share for it, it becomes

@@ -1,9 +1,8 @@
 // Package allowance limits the memory for revisions that are too large for a watcher's ordinary buffers.
 //
 // Buffers and windows hold whole revisions, but one delete or lease revocation can have any number of events, each with
-// a large previous value. Such a revision takes its memory from two allowances: one for its events and pages, which all
-// watchers share, and one for building responses. They are separate because a response waits for memory while it holds its
-// events. Both count as lists in the node's budget, which leaves the buffers of other watchers alone. A watcher whose
+// a large previous value. The events and pages of such a revision take their memory from an allowance, which all watchers
+// share. It counts as lists in the node's budget, which leaves the buffers of other watchers alone. A watcher whose
 // revision does not fit is canceled.
 package allowance
 
@@ -87,7 +86,7 @@ func (a *Allowance) countLocked(n int64) {
 	a.memory.Count(budget.Lists, n)
 }
 
-// Shared is the memory of a revision that exceeds a window, or of a page. It is charged once, while a cache or any
+// Shared is the memory of a revision that exceeds a window. It is charged once, while a cache or any queued
 // response holds it. Its methods accept nil.
 type Shared struct {
 	from    *Allowance
@@ -108,9 +107,6 @@ func (a *Allowance) Used() int64 {
 	defer a.mu.Unlock()
 	return a.used
 }
-
-// Holders returns how often the memory is held.
-func (s *Shared) Holders() int { return int(s.holders.Load()) }
 
 // Hold adds a holder.
 func (s *Shared) Hold() {

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
@@ -51,8 +52,8 @@ type Released struct {
 	Old   bool              // read from history
 	Large *allowance.Shared // nil unless its revision exceeds a window
 
-	holders    atomic.Int32 // the queued items and backlogs that are charged for it
-	Backlogged atomic.Bool  // one of the holders is a backlog
+	holders atomic.Int32 // the queued items and backlogs that are charged for it
+	fetched atomic.Int64 // what its previous version is charged, on top of Size
 
 	Plain mvccpb.Event
 	kv    mvccpb.KeyValue
@@ -104,11 +105,22 @@ func (e *Released) WithPrevious(old *Event) *mvccpb.Event {
 	}}
 }
 
-// ForgetPrevious drops the previous version that was fetched for an event.
-func (e *Released) ForgetPrevious() {
+// KeepFetched keeps a previous version of that size until the event has no holders, because nothing else that keeps an
+// event is charged for it. It returns the memory to charge.
+func (e *Released) KeepFetched(bytes int64) int64 {
+	e.fetched.Add(bytes)
+	if e.holders.Load() == 0 {
+		return bytes - e.forgetPrevious()
+	}
+	return bytes
+}
+
+// forgetPrevious drops the previous version that was fetched for an event, and returns what it was charged.
+func (e *Released) forgetPrevious() int64 {
 	e.Previous.Lock()
 	defer e.Previous.Unlock()
 	e.Previous.Event = nil
+	return e.fetched.Swap(0)
 }
 
 // Hold adds a holder, and returns the memory to charge for that. Only the first holder is charged.
@@ -124,7 +136,11 @@ func (e *Released) Release() int64 {
 	if e.holders.Add(-1) > 0 {
 		return 0
 	}
-	return Size(e.Event) + FormOverhead
+	freed := Size(e.Event) + FormOverhead
+	if e.fetched.Load() > 0 {
+		freed += e.forgetPrevious()
+	}
+	return freed
 }
 
 // UnchargedBytes returns what Hold would.
@@ -135,22 +151,20 @@ func (e *Released) UnchargedBytes() int64 {
 	return Size(e.Event) + FormOverhead
 }
 
-// Trim forgets the previous version of an event that only a backlog holds, which is not charged for it.
-func (e *Released) Trim() {
-	if e.Backlogged.Load() && e.holders.Load() == 1 {
-		e.ForgetPrevious()
-	}
-}
-
-// Cut splits events into responses, and calls f for each in order until f returns false. Each has whole revisions, at
-// most ResponseRevisions of them, and about ResponseBytes.
-func Cut(events []*Released, f func(part []*Released) bool) {
+// Cut splits events into parts of whole revisions, and calls f for each in order until f returns false. Up to the
+// revision mergeUpTo, a part is one response, of at most ResponseRevisions and about ResponseBytes. Later parts are small,
+// unless they are a single revision.
+func Cut(events []*Released, mergeUpTo ids.Revision, f func(part []*Released) bool) {
 	from, revisions, bytes := 0, 0, int64(0)
 	for i, e := range events {
 		n := Size(e.Event)
 		if i > from && e.Rev != events[i-1].Rev {
 			revisions++
-			if revisions >= ResponseRevisions || bytes+n > int64(ResponseBytes.Get()) {
+			full := bytes+n >= int64(budget.SmallResponse.Get())
+			if events[from].Rev <= mergeUpTo {
+				full = e.Rev > mergeUpTo || revisions >= ResponseRevisions || bytes+n > int64(ResponseBytes.Get())
+			}
+			if full {
 				if !f(events[from:i:i]) {
 					return
 				}

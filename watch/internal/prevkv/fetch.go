@@ -3,11 +3,8 @@ package prevkv
 import (
 	"context"
 	"errors"
-	"sync"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
@@ -62,7 +59,10 @@ func (s *Store) readPrev(ctx context.Context, e *event.Released) (*mvccpb.Event,
 	close(e.Previous.Busy)
 	e.Previous.Busy, e.Previous.Event = nil, ev
 	e.Previous.Unlock()
-	s.oversized.add(e, int64(len(ev.GetPrevKv().GetValue())))
+	bytes := int64(len(ev.GetPrevKv().GetValue()))
+	if paidByWindow := e.Old && bytes <= Room(e.Event)+event.PreviousOverhead; !paidByWindow {
+		s.cfg.Buffers.Count(e.KeepFetched(bytes + event.PreviousOverhead))
+	}
 	return ev, err
 }
 
@@ -106,60 +106,4 @@ func locateKey(ctx context.Context, src Source, key []byte) (*ids.Descriptor, er
 		return nil, errors.New("one key in several ranges")
 	}
 	return descs[0], nil
-}
-
-// oversizedMax limits oversizedPrevious. It holds a few rounds of read-ahead.
-const oversizedMax = 32 << 20
-
-// oversizedPrevious bounds the fetched previous values that are much larger than their events, as those of deletions are.
-// An event keeps its previous version for other watchers, and a stalled queue or a window may hold it for long. Neither is
-// charged for such a value, so the oldest ones are forgotten, and are fetched again if a watcher still needs them.
-type oversizedPrevious struct {
-	memory *budget.Broker
-
-	mu      sync.Mutex
-	entries []oversizedEntry // oldest first
-	bytes   int64
-}
-
-type oversizedEntry struct {
-	e       *event.Released
-	bytes   int64
-	fetched time.Time
-}
-
-// add notes the size of an event's previous value.
-func (o *oversizedPrevious) add(e *event.Released, valueBytes int64) {
-	if valueBytes <= Room(e.Event)+event.PreviousOverhead {
-		return
-	}
-	bytes := valueBytes + event.Size(e.Event) + event.FormOverhead + event.PreviousOverhead
-	limit := min(oversizedMax, o.memory.Most(budget.Watches)/4)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	// The newest entry stays even if it exceeds the limit, because other watchers are about to send it.
-	for len(o.entries) > 0 && o.bytes+bytes > limit {
-		o.dropOldestLocked()
-	}
-	o.entries = append(o.entries, oversizedEntry{e: e, bytes: bytes, fetched: time.Now()})
-	o.bytes += bytes
-	o.memory.Count(budget.Watches, bytes)
-}
-
-// expire forgets the values that were fetched at or before a time.
-func (o *oversizedPrevious) expire(before time.Time) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	for len(o.entries) > 0 && !o.entries[0].fetched.After(before) {
-		o.dropOldestLocked()
-	}
-}
-
-func (o *oversizedPrevious) dropOldestLocked() {
-	oldest := o.entries[0]
-	o.entries[0] = oversizedEntry{}
-	o.entries = o.entries[1:]
-	oldest.e.ForgetPrevious()
-	o.bytes -= oldest.bytes
-	o.memory.Count(budget.Watches, -oldest.bytes)
 }

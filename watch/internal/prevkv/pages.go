@@ -40,13 +40,13 @@ type page struct {
 	// These are final once done is closed.
 	events map[string]*mvccpb.Event // by addressed key; may lack requested keys
 	bytes  int64
-	memory *allowance.Shared // nil if there was no memory to cache it
 	took   time.Duration
 	err    error
 
 	// These are guarded by pageCache.mu.
-	place *list.Element
-	used  time.Time
+	place    *list.Element // nil unless it is cached
+	reserved int64         // from pageCache.memory
+	used     time.Time
 }
 
 // event returns ev with its previous version, or nil if the page lacks it. p may be nil.
@@ -69,7 +69,6 @@ type pageCache struct {
 
 	mu    sync.Mutex
 	byKey map[pageKey]*page
-	bytes int64     // of the pages in lru
 	lru   list.List // of *page, least recently used first; without those that are being read
 }
 
@@ -238,20 +237,12 @@ func (c *pageCache) finish(p *page, events []*event.Released) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer close(p.done)
-	var reserved int64
-	cacheable := p.err == nil
-	if cacheable {
-		cacheable = c.makeRoomLocked(&reserved, p.bytes)
-	}
-	if cacheable {
-		p.memory = c.memory.Share(reserved)
-		c.memory.Release(&reserved)
+	if p.err == nil && c.reserveLocked(&p.reserved, p.bytes, p.bytes) == nil {
 		p.place = c.lru.PushBack(p)
 		p.used = time.Now()
-		c.bytes += p.bytes
 	}
 	for _, e := range events {
-		if p.memory == nil || p.event(e.Event) == nil {
+		if p.place == nil || p.event(e.Event) == nil {
 			delete(c.byKey, pageKey{p.rev, string(e.Key)})
 		}
 	}
@@ -263,61 +254,26 @@ func (c *pageCache) hasRoom(size int64) bool {
 	defer c.memory.Release(&reserved)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.makeRoomLocked(&reserved, size)
+	return c.reserveLocked(&reserved, size, size) == nil
 }
 
-// makeRoomLocked reserves the memory for a page, and evicts others if necessary. It reports whether it succeeded.
-func (c *pageCache) makeRoomLocked(reserved *int64, size int64) bool {
-	if !c.withinShareLocked(size) {
-		return false
-	}
-	return c.reserveLocked(reserved, size, size) == nil
-}
-
-// withinShareLocked makes room for a page within half of the allowance. A stalled client keeps its pages, and must leave
-// room for the large revisions of others.
-func (c *pageCache) withinShareLocked(size int64) bool {
-	return c.evictLocked(func() bool { return c.bytes+size <= c.memory.Capacity/2 })
-}
-
-// evictLocked drops pages that no response holds, until enough returns true. It reports whether it did.
-func (c *pageCache) evictLocked(enough func() bool) bool {
-	for e := c.lru.Front(); !enough(); {
-		if e == nil {
-			return false
+// reserveLocked is Grow on the allowance, but makes room by evicting pages. A response pays for its own values.
+func (c *pageCache) reserveLocked(reserved *int64, need, want int64) error {
+	for {
+		err := c.memory.Grow(reserved, need, want)
+		if !errors.Is(err, allowance.ErrBusy) || c.lru.Len() == 0 {
+			return err
 		}
-		p := e.Value.(*page)
-		e = e.Next()
-		if !p.held() {
-			c.dropLocked(p)
-		}
+		c.dropLocked(c.lru.Front().Value.(*page))
 	}
-	return true
 }
-
-func (c *pageCache) reserveLocked(reserved *int64, need, want int64) (err error) {
-	c.evictLocked(func() bool {
-		err = c.memory.Grow(reserved, need, want)
-		return !errors.Is(err, allowance.ErrBusy)
-	})
-	return err
-}
-
-// held reports whether a response holds a cached page, so that evicting it would free nothing.
-func (p *page) held() bool { return p.memory.Holders() > 1 }
 
 // expire drops the pages that were last used at or before a time.
 func (c *pageCache) expire(before time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for e := c.lru.Front(); e != nil; {
-		p := e.Value.(*page)
-		e = e.Next()
-		if p.held() {
-			p.used = time.Now()
-		} else if !p.used.After(before) {
-			c.dropLocked(p)
-		}
+	for e := c.lru.Front(); e != nil && !e.Value.(*page).used.After(before); e = c.lru.Front() {
+		c.dropLocked(e.Value.(*page))
 	}
 	if len(c.byKey) == 0 {
 		c.byKey = nil // maps do not shrink
@@ -330,6 +286,5 @@ func (c *pageCache) dropLocked(p *page) {
 	}
 	c.lru.Remove(p.place)
 	p.place = nil
-	c.bytes -= p.bytes
-	p.memory.Release()
+	c.memory.Release(&p.reserved)
 }

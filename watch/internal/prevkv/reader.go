@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
-	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"github.com/pontoon-kv/pontoon/watch/internal/work"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -124,15 +123,6 @@ func (r *Reader) fetch(ctx context.Context, e *event.Released, rest []*event.Rel
 		return r.fetchPaged(ctx, e, rest)
 	}
 	return r.store.fetch(ctx, e)
-}
-
-// PageMemory returns the memory of the cached page that sent, the last result for e, comes from, or nil. The page stays
-// cached while the caller holds its memory.
-func (r *Reader) PageMemory(e *event.Released, sent *mvccpb.Event) *allowance.Shared {
-	if sent.PrevKv == nil || r.page.event(e.Event) != sent {
-		return nil
-	}
-	return r.page.memory
 }
 
 // upcoming yields the rest of a response's events, and then those of the queued responses.

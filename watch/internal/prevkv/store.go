@@ -25,6 +25,7 @@ type Source interface {
 type Config struct {
 	Source     Source
 	Memory     *budget.Broker
+	Buffers    *budget.Buffers // charged for the fetched values that events keep
 	PageMemory *allowance.Allowance
 	Pool       *work.Pool // reads pages
 	Helpers    *work.Helpers
@@ -34,27 +35,19 @@ type Config struct {
 
 // Store has the previous versions that a node's streams share. It is safe for concurrent use.
 type Store struct {
-	cfg       Config
-	pages     pageCache
-	oversized oversizedPrevious
+	cfg   Config
+	pages pageCache
 }
 
 // NewStore returns an empty store. Its owner calls Expire regularly.
 func NewStore(cfg Config) *Store {
-	return &Store{
-		cfg:       cfg,
-		pages:     pageCache{src: cfg.Source, memory: cfg.PageMemory},
-		oversized: oversizedPrevious{memory: cfg.Memory},
-	}
+	return &Store{cfg: cfg, pages: pageCache{src: cfg.Source, memory: cfg.PageMemory}}
 }
 
-// Expire drops what was last used at or before a time.
-func (s *Store) Expire(before time.Time) {
-	s.pages.expire(before)
-	s.oversized.expire(before)
-}
+// Expire drops the pages that were last used at or before a time.
+func (s *Store) Expire(before time.Time) { s.pages.expire(before) }
 
-// Reserve is Grow on Config.PageMemory, but makes room by evicting pages that no response holds.
+// Reserve is Grow on Config.PageMemory, but makes room by evicting pages.
 func (s *Store) Reserve(reserved *int64, need, want int64) error {
 	s.pages.mu.Lock()
 	defer s.pages.mu.Unlock()

@@ -1,133 +1,80 @@
 package stream
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"slices"
+	"sync/atomic"
+	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
-	"github.com/pontoon-kv/pontoon/proto/kvwire"
-	"github.com/pontoon-kv/pontoon/watch/internal/event"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// A response that the transport has cannot be evicted, so a large one needs a lease from the node's outbox. Without one,
-// the stream sends a small part of it. If even its first revision is large, the watcher is rewound, and waits as a
-// position while the stream's other watchers continue. Waiting makes the node close connections that have stalled.
+// A response that the transport has cannot be evicted, so a large one needs memory from the broker (budget.Response).
+// Without it, the stream sends a small part of the response. If even the first revision is large, the watcher is rewound,
+// and waits in the broker's line as a position, while the stream's other watchers continue.
+//
+// A watcher's first response of history is owed. Until they have it, some clients would resume from the header of
+// "created", and silently skip the replay. So the transport is slow to end a stream that owes a response.
 
-// admission is a stream's place in the line for the outbox. It has one ticket at a time, and belongs to the sender.
+// errNoMemory says that a response has to wait for the broker.
+var errNoMemory = errors.New("no memory for the response")
+
+const (
+	// slowAfter is how long a client may take for a large response before its next one counts as slow.
+	slowAfter = time.Second
+	// owedGrace is how long after an owed response the stream's next ones are treated alike. A paused client's buffers
+	// take the first responses at once, and some clients discard those when the call fails.
+	owedGrace = time.Second
+	// reservedFor is how long memory stays reserved for a rewound watcher, which has to read its events again.
+	reservedFor = 10 * time.Second
+)
+
+// admission is what a stream's sender knows about its large responses.
 type admission struct {
 	party   budget.Party
 	handoff *budget.Handoff
-
-	waiting []unadmitted // oldest first
-	ticket  *budget.Ticket
-	watchID int64 // the watcher that may use ticket
-	resumed bool  // the ticket is ready, and its watcher has been resumed
+	wasSlow bool        // the last one took longer than slowAfter
+	repaid  time.Time   // when the last owed response was sent
+	inGrace atomic.Bool // the one in the transport was sent within owedGrace of that
 }
 
-// unadmitted is a rewound watcher, with the size of its next revision.
+// waitList has rewound watchers that wait for memory. While it is not empty, a goroutine gives them their turns.
+type waitList struct {
+	watchers []unadmitted       // the first has the turn
+	endTurn  context.CancelFunc // nil before the first turn
+	reserved *budget.Response   // for the first, or nil
+}
+
+// unadmitted is a rewound watcher, with the size of its next response.
 type unadmitted struct {
 	c     CatchUp
 	bytes int64
 }
 
-// ticketOf returns the ticket that a watcher was resumed with, or nil.
-func (a *admission) ticketOf(w *Watcher) *budget.Ticket {
-	if a.resumed && a.watchID == w.id {
-		return a.ticket
+func (u unadmitted) endIfCanceledLocked() (canceled bool) {
+	canceled = u.c.Watcher().state >= dead
+	if canceled {
+		u.c.Done()
 	}
-	return nil
+	return canceled
 }
 
-// footprint returns the memory that the response keeps alive until the client has read it.
-func (r *response) footprint() (f budget.Footprint) {
-	copies := int64(r.st.admission.handoff.Copies)
-	for _, ev := range r.events {
-		f.Private += event.Overhead + event.FormOverhead
-		for _, kv := range [...]*mvccpb.KeyValue{ev.Kv, ev.PrevKv} {
-			key, value := kv.GetKey(), kv.GetValue()
-			if kvwire.Shares(value) {
-				f.Shared = append(f.Shared, value)
-				f.Private += (1+copies)*int64(len(key)) + copies*int64(len(value))
-			} else {
-				f.Private += (1 + copies) * int64(len(key)+len(value))
-			}
-		}
-	}
-	return f
+// isSlow reports whether an item's client may keep its memory for long.
+func (a *admission) isSlow(it *item) bool {
+	owed := it.replays() && (!it.w.answered || time.Since(a.repaid) < owedGrace)
+	return owed || a.wasSlow
 }
 
-func (r *response) small() bool { return r.bytes < int64(budget.SmallResponse.Get()) }
-
-// admit takes a lease for the response, and shortens it if memory is short. It returns false if the watcher has to wait.
-func (r *response) admit() bool {
-	if r.small() {
-		return true
-	}
-	a, outbox := &r.st.admission, r.st.srv.cfg.Outbox
-	ticket := a.ticketOf(r.it.w)
-	r.lease = outbox.Admit(a.party, r.footprint(), ticket)
-	if r.lease != nil {
-		return true
-	}
-	r.shorten()
-	if r.small() {
-		return true
-	}
-	r.lease = outbox.Admit(a.party, r.footprint(), ticket)
-	return r.lease != nil
+func (st *Stream) newMemory(slow bool) *budget.Response {
+	return st.srv.cfg.Memory.NewResponse(st.admission.party, st.admission.handoff, slow)
 }
 
-// shorten keeps the response's first revision, and as many more as leave it small.
-func (r *response) shorten() {
-	keep, keptBytes, bytes := 0, int64(0), int64(0)
-	for i, ev := range r.events {
-		bytes += sentSize(r.it.events[i], ev)
-		if keep > 0 && bytes >= int64(budget.SmallResponse.Get()) {
-			break
-		}
-		if r.endsRevision(i + 1) {
-			keep = i + 1
-			keptBytes = bytes
-		}
-	}
-	if keep > 0 {
-		r.events = slices.Clone(r.events[:keep])
-		r.bytes = keptBytes
-	}
-}
-
-// awaitLease waits until a response that continues a revision is admitted. Nothing else may be sent meanwhile.
-func (r *response) awaitLease() error {
-	st, footprint := r.st, r.footprint()
-	for r.lease == nil {
-		ticket := st.srv.cfg.Outbox.Wait(st.admission.party, footprint.Bytes(), st.WakeUp)
-		err := st.awaitTicket(ticket)
-		if err == nil {
-			r.lease = st.srv.cfg.Outbox.Admit(st.admission.party, footprint, ticket)
-		}
-		ticket.Close()
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (st *Stream) awaitTicket(ticket *budget.Ticket) error {
-	for {
-		if ready, closed := ticket.State(); ready || closed {
-			return nil
-		}
-		select {
-		case <-st.wake: // taking this wake-up is safe: the sender checks all its work afterwards
-		case <-st.ctx.Done():
-			return st.ctx.Err()
-		}
-	}
-}
-
-// awaitMemory drops an item and all later ones of its watcher, until the outbox has room for a response of that size.
+// awaitMemory drops an item and all later ones of its watcher, until there is memory for a response of that size.
 func (st *Stream) awaitMemory(it *item, bytes int64) {
+	slow := st.admission.isSlow(it)
 	f := st.rewind(it.w, it.first())
 	if f.next == nil {
 		return
@@ -135,72 +82,89 @@ func (st *Stream) awaitMemory(it *item, bytes int64) {
 	st.srv.cfg.Metrics.Evictions.Inc()
 	c := f.handOver()
 	c.Watcher().SetState(behind)
-	a := &st.admission
-	a.ticketOf(c.Watcher()).Close() // it was too small
-	if len(a.waiting) == cap(a.waiting) {
-		a.forgetCanceled()
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	l := &st.mu.waitingPrompt
+	if slow {
+		l = &st.mu.waitingSlow
 	}
-	a.waiting = append(a.waiting, unadmitted{c: c, bytes: bytes})
+	if n := len(l.watchers); n > 1 && n == cap(l.watchers) {
+		kept := slices.DeleteFunc(l.watchers[1:], unadmitted.endIfCanceledLocked)
+		l.watchers = l.watchers[:1+len(kept)]
+	}
+	l.watchers = append(l.watchers, unadmitted{c: c, bytes: bytes})
+	if len(l.watchers) == 1 {
+		go func() {
+			for st.giveTurn(l, st.newMemory(slow)) {
+			}
+		}()
+	}
 }
 
-func (a *admission) forgetCanceled() {
-	a.waiting = slices.DeleteFunc(a.waiting, func(u unadmitted) bool {
-		canceled := u.c.Watcher().canceled()
-		if canceled {
-			u.c.Done()
+// giveTurn reserves memory for the first watcher of a list, and resumes it. It reports whether more are waiting.
+func (st *Stream) giveTurn(l *waitList, memory *budget.Response) (more bool) {
+	ctx, endTurn := context.WithCancel(st.ctx)
+	defer endTurn()
+	st.mu.Lock()
+	u := l.watchers[0]
+	l.endTurn = endTurn
+	if u.c.Watcher().state >= dead {
+		endTurn()
+	}
+	st.mu.Unlock()
+	_ = memory.Reserve(ctx, u.bytes) // it fails only if the watcher is canceled, and then Schedule ends the catch-up
+	st.mu.Lock()
+	l.reserved = memory
+	st.mu.Unlock()
+	u.c.Schedule()
+	clock.Sleep(ctx, reservedFor)
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	l.reserved.Release()
+	l.reserved = nil
+	l.watchers = slices.Delete(l.watchers, 0, 1)
+	return len(l.watchers) > 0
+}
+
+// endTurnLocked ends the turn of a watcher that has events again, or is canceled. It returns its reservation, or nil.
+func (st *Stream) endTurnLocked(w *Watcher) (memory *budget.Response) {
+	for _, l := range [...]*waitList{&st.mu.waitingPrompt, &st.mu.waitingSlow} {
+		if l.endTurn != nil && len(l.watchers) > 0 && l.watchers[0].c.Watcher().id == w.id {
+			l.endTurn()
+			memory = cmp.Or(memory, l.reserved)
+			l.reserved = nil
 		}
-		return canceled
-	})
+	}
+	return memory
 }
 
-// forgetUselessTicket drops a ticket that was used or has expired, or whose watcher is canceled. The latter would keep its
-// memory from others until it expires, and make the node close connections for a response that is never sent.
-func (st *Stream) forgetUselessTicket() {
-	a := &st.admission
-	if a.ticket == nil {
+// noteAnswered records that a watcher has been sent its first events or its cancellation.
+func (st *Stream) noteAnswered(w *Watcher, owed bool) {
+	if w.answered {
 		return
+	}
+	if owed {
+		st.admission.repaid = time.Now()
 	}
 	st.mu.Lock()
-	w := st.mu.watchers[a.watchID]
-	canceled := w == nil || w.state >= dead
-	st.mu.Unlock()
-	if _, closed := a.ticket.State(); closed || canceled {
-		a.ticket.Close()
-		a.ticket = nil
-	}
+	defer st.mu.Unlock()
+	w.answered = true
 }
 
-// checkAdmission takes a ticket for the watcher that has waited longest. Once that is ready, it resumes all waiting
-// watchers, because the others may fit too. If they do not, they come back.
-func (st *Stream) checkAdmission() {
-	a := &st.admission
-	st.forgetUselessTicket()
-	if a.ticket == nil {
-		a.forgetCanceled()
+// owes implements budget.Handoff.Owes.
+func (st *Stream) owes() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for it := range st.unsentLocked() {
+		if it.replays() && !it.w.answered {
+			return true
+		}
 	}
-	if len(a.waiting) == 0 {
-		return
+	for _, w := range st.mu.watchers {
+		startsInHistory := w.Start > 0 && w.Start <= w.created
+		if startsInHistory && !w.answered && w.state != Synced {
+			return true
+		}
 	}
-	if a.ticket == nil {
-		first := a.waiting[0]
-		a.ticket = st.srv.cfg.Outbox.Wait(a.party, first.bytes, st.WakeUp)
-		a.watchID = first.c.Watcher().id
-		a.resumed = false
-	}
-	if ready, _ := a.ticket.State(); !ready || a.resumed {
-		return
-	}
-	a.resumed = true
-	for _, u := range a.waiting {
-		u.c.Schedule()
-	}
-	a.waiting = nil
-}
-
-// close leaves the line.
-func (a *admission) close() {
-	a.ticket.Close()
-	for _, u := range a.waiting {
-		u.c.Done()
-	}
+	return st.admission.inGrace.Load()
 }

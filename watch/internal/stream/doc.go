@@ -3,7 +3,7 @@
 //
 //	requests ──► receiver ──► Ordering.Attach, Detach                   (requests.go)
 //
-//	Watcher.Push ──► queue ──► sender ──► response ──► lease ──► client
+//	Watcher.Push ──► queue ──► sender ──► response ──► memory ──► client
 //	     │        (queue.go) (stream.go) (response.go) (admission.go)
 //	     ▼             │                     │            │
 //	   full         evicted        no previous version    no memory
@@ -20,6 +20,8 @@
 //   - A watcher gets a revision in full, or is canceled before it. Nothing comes between the fragments of a revision.
 //   - Each watcher's responses keep their order. The header of a response is never ahead of an event that its watcher has yet
 //     to get, because clients resume from it. It may be below the header of another watcher's earlier response.
+//   - A watcher that keeps up gets one response for each revision after its creation (Watcher.Push).
+//   - A watcher that waits for memory delays no other, unless its client has a part of a revision (admission.go).
 //   - Progress is a revision up to which the client has everything. It is never below anything that the client was sent for
 //     the watchers concerned (progress.go).
 //   - Whatever drops a watcher's events also drops the progress that was queued behind them.

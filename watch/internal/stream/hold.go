@@ -250,6 +250,9 @@ func (st *Stream) rewindLocked(w *Watcher, from ids.Revision) freed {
 	next.id = w.id
 	next.Key, next.End = w.Key, w.End
 	next.Start = w.Start
+	next.created = w.created
+	next.answered = w.answered
+	next.lagging = w.lagging
 	next.Flags = w.Flags
 	next.due = true
 	next.m = w.m
@@ -321,6 +324,7 @@ func (st *Stream) removeLocked(w *Watcher) *hold {
 	if r != nil {
 		w.state = revoked
 	}
+	st.endTurnLocked(w).Release()
 	delete(st.mu.watchers, w.id)
 	st.memory.Count(-w.memory())
 	return r

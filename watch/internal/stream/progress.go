@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"encoding/binary"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -23,8 +22,6 @@ const allWatchers = -1
 
 // jittered spreads the notifications of watchers that were created together.
 func jittered(d time.Duration) time.Duration { return d + rand.N(d/10) }
-
-func varint(n int) []byte { return binary.AppendUvarint(nil, uint64(n)) }
 
 // round is a progress notification under way. A client takes it to mean that it has everything up to a
 // revision. So the frontiers of the fan-ins concerned have to reach that revision first.

@@ -25,8 +25,9 @@ func (st *Stream) admitLocked(it *item) bool {
 	if st.mu.gaps > 0 || !empty && !st.fitsLocked(it) {
 		return false
 	}
-	// Most items are small and are sent at once. One of them is part of a stream's fixed cost.
-	if !empty || it.bytes >= int64(budget.SmallResponse.Get()) {
+	// Most items are small and are sent at once. One of them is part of a stream's fixed cost. But only a charged item
+	// keeps its fetched previous versions for other watchers.
+	if !empty || it.bytes >= int64(budget.SmallResponse.Get()) || it.w.Flags&PrevKV != 0 {
 		st.charge(it)
 	}
 	it.history = it.w.state != Synced
@@ -108,27 +109,20 @@ func (st *Stream) releaseLocked(it *item) {
 	st.discharge(it)
 	st.countLocked(it, -1)
 	it.large.Release()
-	if it.w.Flags&PrevKV != 0 {
-		for _, e := range it.events {
-			e.Trim()
-		}
-	}
 }
 
 // advance removes the fragments that were sent from the item that is being sent.
 func (st *Stream) advance(it *item, rest []*event.Released) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.discharge(it)
+	whole := *it
 	it.events = rest
-	st.charge(it)
+	st.charge(it) // first, so that the rest keeps its previous versions
+	st.discharge(&whole)
 }
 
-// handOff ends the charges for an item whose last response goes to the transport. That response is small or has a lease.
+// handOff ends the charges for an item whose last response goes to the transport. That response is small, or has its own memory.
 func (st *Stream) handOff(it *item) {
-	if !it.charged && it.large == nil {
-		return
-	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.discharge(it)
@@ -147,6 +141,7 @@ func (st *Stream) requeue(it *item, n int) {
 	rest := newItem(whole.w, slices.Clone(whole.events[n:]))
 	rest.rev = whole.rev
 	for _, part := range []*item{it, &rest} {
+		part.merged = whole.merged
 		part.history = whole.history
 		part.large.Hold()
 		st.charge(part)

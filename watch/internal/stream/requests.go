@@ -44,8 +44,10 @@ func (s *service) Watch(out pb.Watch_WatchServer) error {
 	st.memory = srv.cfg.WatcherMemory.NewHolding(budget.Watchers, budget.PartyOf(ctx), st.shed)
 	st.buffer = srv.cfg.Buffers.NewBuffer(budget.PartyOf(ctx), st.Evict)
 	st.previous = srv.cfg.Previous.NewReader(ctx, st.queuedWithPrev)
-	handoff := budget.HandoffOf(ctx)
-	st.admission = admission{party: handoff.Party(budget.PartyOf(ctx)), handoff: handoff}
+	st.admission.party = budget.PartyOf(ctx)
+	st.admission.handoff = budget.HandoffOf(ctx)
+	owes := st.owes
+	st.admission.handoff.Owes.Store(&owes)
 	st.client = srv.cfg.Client(out.Context())
 	srv.cfg.Metrics.Streams.Inc()
 	srv.open.Lock()
@@ -283,6 +285,7 @@ func (st *Stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange
 	// The stream may have sent newer events meanwhile, and the revisions in its headers must not go back.
 	st.mu.Lock()
 	at := max(current, st.mu.last)
+	w.created = at
 	st.mu.Unlock()
 	w.Pos.Store(int64(w.Start) - 1)
 	if req.StartRevision == 0 {

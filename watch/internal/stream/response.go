@@ -1,54 +1,55 @@
 package stream
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/kvwire"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
-	"github.com/pontoon-kv/pontoon/watch/internal/work"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 )
 
 // errRestCompacted ends a call whose client has only some fragments of a revision, like ErrCut.
 var errRestCompacted = status.Error(codes.Unavailable, "pontoon: the rest of a revision was compacted while it was being sent")
 
-// response is the next message of a queued item. An item is usually one message. But a deletion is queued without its
-// previous value, so its real size shows only now.
+// response is what a stream sends next of a queued item, with one flush. That is usually the whole item. But a deletion
+// is queued without its previous value, so its real size shows only now.
 type response struct {
 	st        *Stream
 	it        *item
 	continued bool // the client has the first fragments of its revision
 
-	events   []*mvccpb.Event     // a prefix of the item's events
-	bytes    int64               // their approximate size when encoded
-	unqueued int64               // by how much their fetched previous values exceed their own
-	shared   int64               // the part of unqueued that pages account for
-	pages    []*allowance.Shared // the memory of those pages, held until the response is sent
-	reserved int64               // from Config.LargeResponses, until it is admitted
-	lease    *budget.Lease       // nil if it is small
+	events   []*mvccpb.Event // a prefix of the item's events
+	bytes    int64           // their approximate size when encoded
+	unqueued int64           // by how much their fetched previous values exceed their own
+
+	memory  *budget.Response // nil unless it is large, or has waited
+	covered int              // how many events memory pays for
+	missing int64            // after errNoMemory, the size to wait for
 }
 
 // sendEvents sends the first revisions of an item, and requeues the others. It cancels the watcher if the first revision
 // cannot be sent in full.
 func (st *Stream) sendEvents(it *item) error {
-	for continued := false; ; continued = true {
-		r := response{st: st, it: it, continued: continued}
-		if err := r.build(); err != nil {
-			return r.failed(err)
-		}
+	r := response{st: st, it: it}
+	st.mu.Lock()
+	r.memory = st.endTurnLocked(it.w)
+	st.mu.Unlock()
+	for ; ; r.continued = true {
 		rest, err := r.deliver()
 		r.release()
 		if err != nil || len(rest) == 0 {
@@ -58,55 +59,55 @@ func (st *Stream) sendEvents(it *item) error {
 	}
 }
 
-// deliver sends a response that was built, unless its watcher has to wait. If the response ends within a revision, it
+// deliver builds and sends the response, unless its watcher has to wait. If the response ends within a revision, it
 // returns the rest of the item, which has to be sent next.
 func (r *response) deliver() (rest []*event.Released, err error) {
 	st, it := r.st, r.it
-	// The watcher may have been put on hold while the response waited for previous versions or for memory.
-	waited := it.w.Flags&PrevKV != 0 || r.reserved > 0
-	if waited && !r.continued && !st.wanted(it) {
+	err = r.build()
+	for r.continued && errors.Is(err, errNoMemory) { // nothing may come between the fragments of a revision
+		r.release()
+		r.memory = st.newMemory(st.admission.isSlow(it))
+		if err = r.memory.Reserve(st.ctx, r.missing); err == nil {
+			err = r.build()
+		}
+	}
+	if err != nil {
+		return nil, r.failed(err)
+	}
+	// The watcher may have been put on hold while the response waited for previous versions.
+	if it.w.Flags&PrevKV != 0 && !r.continued && !st.wanted(it) {
 		return nil, nil
 	}
-	if !r.admit() {
-		if !r.continued {
-			st.awaitMemory(it, r.footprint().Bytes())
-			return nil, nil
-		}
-		if err := r.awaitLease(); err != nil {
-			return nil, err
-		}
-	}
-	st.srv.cfg.LargeResponses.Release(&r.reserved) // the lease covers that memory now
 	if r.partial() {
-		return it.events[len(r.events):], r.send()
+		return it.events[len(r.events):], r.transmit()
 	}
 	if len(r.events) < len(it.events) {
 		st.requeue(it, len(r.events))
 	}
 	st.handOff(it)
 	st.noteGrowth(it.w, r.unqueued)
-	return nil, r.send()
+	err = r.transmit()
+	st.noteAnswered(it.w, it.replays())
+	return nil, err
 }
 
-// build fills the response. If memory is short, it starts over: waiting with a part of it could deadlock two streams.
+// build fills the response, and takes its memory. If that is short, it tries a part of the response.
 func (r *response) build() error {
-	err := r.fill()
-	if err == nil {
+	if err := r.fill(); err != nil {
+		return err
+	}
+	if !r.it.merged {
+		r.shorten() // so that only a single revision needs memory
+	}
+	if r.cover() {
 		return nil
 	}
-	for try, begun := 0, time.Now(); errors.Is(err, allowance.ErrBusy) && time.Since(begun) < allowance.Wait; try++ {
-		r.release()
-		if !clock.Sleep(r.st.ctx, work.Backoff.Delay(try)) {
-			return r.st.ctx.Err()
-		}
-		if err = r.reserve(); err == nil {
-			err = r.fill()
-		}
+	r.missing = r.footprint(r.events).Bytes()
+	r.shorten()
+	if r.cover() {
+		return nil
 	}
-	if err != nil {
-		r.release()
-	}
-	return err
+	return errNoMemory
 }
 
 // fill takes whole revisions from the item, or a part of one if the watcher accepts fragments.
@@ -117,31 +118,72 @@ func (r *response) fill() error {
 		r.bytes = event.OwnSize(all[0].Event)
 		return nil
 	}
-	r.events, r.bytes, r.unqueued, r.shared = make([]*mvccpb.Event, 0, min(len(all), event.ResponseRevisions)), 0, 0, 0
-	whole, wholeBytes := 0, int64(0) // the events of complete revisions
+	r.events = make([]*mvccpb.Event, 0, min(len(all), event.ResponseRevisions))
+	responseBytes := int64(event.ResponseBytes.Get())
+	fragments := w.Flags&Fragment != 0
+	whole := 0          // the events of complete revisions
+	checked := int64(0) // r.unqueued when memory was last taken
 	for i, e := range all {
 		if i > 0 && !r.partial() {
-			whole, wholeBytes = i, r.bytes
-			if r.continued || r.unqueued >= int64(event.ResponseBytes.Get()) {
+			whole = i
+			outgrown := r.unqueued >= responseBytes || !r.it.merged && !r.small()
+			if r.continued || outgrown {
 				return nil
 			}
 		}
 		err := r.add(e, all[i+1:])
-		if err == nil && r.large() {
-			if err = r.reserve(); w.Flags&Fragment != 0 && (err != nil || r.bytes > st.srv.cfg.StreamBytes) {
-				return nil
-			}
+		switch {
+		case err != nil:
+		case fragments && r.bytes > st.srv.cfg.StreamBytes:
+			r.truncate(cmp.Or(whole, i+1))
+			return nil
+		case r.bytes > st.srv.cfg.MaxResponseBytes:
+			err = allowance.ErrTooLarge
+		case r.unqueued-checked <= 2*responseBytes:
+		case r.cover(): // previous values can grow without bound, so they take their memory as they arrive
+			checked = r.unqueued
+		case fragments && r.covered > 0:
+			r.truncate(cmp.Or(whole, r.covered))
+			return nil
+		default:
+			r.missing = 2 * r.footprint(r.events).Bytes() // the rest of the revision is unknown
+			err = errNoMemory
 		}
 		if err != nil && whole == 0 {
 			return err
 		}
 		if err != nil {
-			r.events = slices.Clone(r.events[:whole]) // the next response meets the error again
-			r.bytes = wholeBytes
+			r.truncate(whole) // the next response meets the error again
 			return nil
 		}
 	}
 	return nil
+}
+
+// truncate keeps the first n events.
+func (r *response) truncate(n int) {
+	for i := n; i < len(r.events); i++ {
+		r.bytes -= sentSize(r.it.events[i], r.events[i])
+	}
+	r.events = slices.Clone(r.events[:n])
+}
+
+// shorten keeps the response's first revision, and as many more as leave it small.
+func (r *response) shorten() {
+	if r.small() {
+		return
+	}
+	keep, bytes := 0, int64(0)
+	for i, ev := range r.events {
+		bytes += sentSize(r.it.events[i], ev)
+		if keep > 0 && bytes >= int64(budget.SmallResponse.Get()) {
+			r.truncate(keep)
+			return
+		}
+		if r.endsRevision(i + 1) {
+			keep = i + 1
+		}
+	}
 }
 
 func (r *response) add(e *event.Released, rest []*event.Released) (err error) {
@@ -155,13 +197,6 @@ func (r *response) add(e *event.Released, rest []*event.Released) (err error) {
 	r.bytes += sentSize(e, ev)
 	if e.Prev == nil {
 		r.unqueued += int64(max(0, len(ev.PrevKv.GetValue())-len(e.Value)))
-	}
-	if page := r.st.previous.PageMemory(e, ev); page != nil {
-		r.shared += int64(len(ev.PrevKv.Value))
-		if n := len(r.pages); n == 0 || r.pages[n-1] != page {
-			page.Hold()
-			r.pages = append(r.pages, page)
-		}
 	}
 	return nil
 }
@@ -180,38 +215,79 @@ func (r *response) endsRevision(n int) bool {
 	return n == len(all) || all[n].Rev != all[n-1].Rev
 }
 
-// large reports whether the response needs much more memory than the stream's buffer accounts for.
-func (r *response) large() bool {
-	return r.bytes > r.st.srv.cfg.StreamBytes || r.unqueued > 2*int64(event.ResponseBytes.Get())
-}
+func (r *response) small() bool { return r.bytes < int64(budget.SmallResponse.Get()) }
 
-// reserve takes memory for the previous values and for the encoded message.
-func (r *response) reserve() error {
-	need := r.unqueued - r.shared + r.bytes
-	return r.st.srv.cfg.LargeResponses.Grow(&r.reserved, need, need)
-}
-
-// release frees the response's memory.
-func (r *response) release() {
-	for _, memory := range r.pages {
-		memory.Release()
+// footprint returns the memory that events keep alive until the client has read them.
+func (r *response) footprint(events []*mvccpb.Event) (f budget.Footprint) {
+	copies := int64(r.st.admission.handoff.Copies)
+	for _, ev := range events {
+		f.Private += event.Overhead + event.FormOverhead
+		for _, kv := range [...]*mvccpb.KeyValue{ev.Kv, ev.PrevKv} {
+			key, value := kv.GetKey(), kv.GetValue()
+			if kvwire.Shares(value) {
+				f.Shared = append(f.Shared, value)
+				f.Private += (1+copies)*int64(len(key)) + copies*int64(len(value))
+			} else {
+				f.Private += (1 + copies) * int64(len(key)+len(value))
+			}
+		}
 	}
-	r.events, r.pages = nil, nil
-	r.st.srv.cfg.LargeResponses.Release(&r.reserved)
-	r.lease.Release()
-	r.lease = nil
+	return f
+}
+
+// cover takes the memory that the response still lacks. It returns false if the broker has none.
+func (r *response) cover() bool {
+	if r.small() || r.covered >= len(r.events) {
+		return true
+	}
+	if r.memory == nil {
+		r.memory = r.st.newMemory(r.st.admission.isSlow(r.it))
+	}
+	if !r.memory.Add(r.footprint(r.events[r.covered:])) {
+		return false
+	}
+	r.covered = len(r.events)
+	return true
+}
+
+// release empties the response, and frees its memory.
+func (r *response) release() {
+	r.memory.Release()
+	*r = response{st: r.st, it: r.it, continued: r.continued, missing: r.missing}
+}
+
+// transmit hands the response to the transport. If it is large, that lasts until the client has taken it.
+func (r *response) transmit() error {
+	st, a := r.st, &r.st.admission
+	st.srv.cfg.Metrics.Sent.Add(float64(len(r.events)))
+	if r.small() {
+		r.memory.Release()
+		return r.send()
+	}
+	r.memory.Trim()
+	if buffers := st.srv.cfg.Buffers; !buffers.Spare(0) {
+		buffers.Check() // they have to give way
+	}
+	begun := time.Now()
+	a.inGrace.Store(begun.Sub(a.repaid) < owedGrace)
+	a.handoff.Memory = r.memory
+	err := r.send()
+	a.handoff.Memory = nil
+	a.inGrace.Store(false)
+	a.wasSlow = time.Since(begun) > slowAfter
+	return err
 }
 
 func (r *response) send() error {
 	st, it := r.st, r.it
 	header := it.events[len(r.events)-1].Rev // no header may be ahead of events still to come
+	if !it.merged && header != it.first() {
+		return r.sendRevisions(st.headerAt(header))
+	}
 	if header == it.events[len(it.events)-1].Rev {
 		header = it.rev
 	}
 	resp := &pb.WatchResponse{Header: st.headerAt(header), WatchId: it.w.id, Events: r.events, Fragment: r.partial()}
-	st.srv.cfg.Metrics.Sent.Add(float64(len(resp.Events)))
-	st.admission.handoff.Offer(r.lease)
-	defer st.admission.handoff.Offer(nil)
 	if it.w.Flags&Fragment == 0 {
 		return st.out.Send(resp)
 	}
@@ -227,6 +303,25 @@ func (r *response) send() error {
 	})
 }
 
+// sendRevisions sends each revision as a message of its own. Together they are small, so none needs fragments.
+func (r *response) sendRevisions(last *pb.ResponseHeader) error {
+	from := 0
+	for to := 1; to <= len(r.events); to++ {
+		if !r.endsRevision(to) {
+			continue
+		}
+		header := &pb.ResponseHeader{
+			ClusterId: last.ClusterId, MemberId: last.MemberId, RaftTerm: last.RaftTerm, Revision: int64(r.it.events[from].Rev),
+		}
+		r.st.admission.handoff.More = to < len(r.events)
+		if err := r.st.out.Send(&pb.WatchResponse{Header: header, WatchId: r.it.w.id, Events: r.events[from:to:to]}); err != nil {
+			return err
+		}
+		from = to
+	}
+	return nil
+}
+
 // failed postpones or cancels the watcher of a response that could not be built. An error ends the call.
 func (r *response) failed(err error) error {
 	st, w, rev := r.st, r.it.w, r.it.events[0].Rev
@@ -234,7 +329,10 @@ func (r *response) failed(err error) error {
 	case st.ctx.Err() != nil:
 		return st.ctx.Err()
 	case r.continued:
-		return errRestCompacted // fragments never wait for an allowance
+		return errRestCompacted // fragments wait for memory and for previous versions
+	case errors.Is(err, errNoMemory):
+		st.awaitMemory(r.it, r.missing)
+		return nil
 	}
 	if overdue, ok := errors.AsType[*prevkv.OverdueError](err); ok {
 		st.postpone(r.it, overdue)
@@ -266,8 +364,7 @@ func sendFragments(resp *pb.WatchResponse, limit int, send func(*pb.WatchRespons
 	for rest := resp.Events; len(rest) > 0; {
 		n, bytes := 0, empty
 		for n < len(rest) {
-			s := proto.Size(rest[n])
-			s += 1 + len(varint(s)) // adds the protobuf tag and length
+			s := 1 + protowire.SizeBytes(proto.Size(rest[n])) // with its tag and length
 			if n > 0 && bytes+s >= limit {
 				break
 			}

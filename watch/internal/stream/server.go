@@ -13,7 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/observe/heat"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/follow"
 	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
 	"github.com/prometheus/client_golang/prometheus"
@@ -55,7 +54,7 @@ type FanIn interface {
 }
 
 // CatchUp is the right to continue a watcher that is not synced. It has one holder at a time, who ends with Schedule, Retry
-// or Done. Only Watcher and Forget may be called while the stream is locked.
+// or Done. Only Watcher, Forget and Done may be called while the stream is locked.
 type CatchUp interface {
 	Watcher() *Watcher
 	// Schedule continues the watcher's events.
@@ -107,12 +106,12 @@ type Config struct {
 	Previous  *prevkv.Store
 	Followers *follow.Pacer // of the streams whose clients wait for progress
 
-	Buffers        *budget.Buffers
-	Outbox         *budget.Outbox
-	WatcherMemory  *budget.Broker       // for the watchers themselves
-	LargeResponses *allowance.Allowance // for large responses while they are being built
+	Buffers       *budget.Buffers
+	Memory        *budget.Broker // for large responses
+	WatcherMemory *budget.Broker // for the watchers themselves
 
 	StreamBytes      int64
+	MaxResponseBytes int64 // a larger revision cancels its watcher, unless that accepts fragments
 	MaxRequestBytes  int
 	ProgressInterval time.Duration
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -67,6 +68,8 @@ type streamState struct {
 	behind        []CatchUp // the watchers that wait for room in the queue
 	turns         uint32    // counts the items with events that were queued
 	sentSinceTurn int64     // bytes that were sent while the watchers in behind waited
+
+	waitingPrompt, waitingSlow waitList // apart, so that a replay that waits for memory delays no other watcher
 }
 
 // item is a response that waits to be sent.
@@ -81,6 +84,8 @@ type item struct {
 	all    bool              // progress of the whole stream; dropped if a watcher was put on hold since
 	holds  uint32            // streamState.holds when it was queued, if all is set
 
+	cancels *Watcher     // the watcher that resp cancels as compacted, or nil
+	merged  bool         // its revisions are one message, instead of one each
 	history bool         // its watcher was not synced
 	charged bool         // it counts against the node's buffers, so it may be evicted
 	gap     ids.Revision // instead of a response: the watcher's events from this revision on were evicted
@@ -108,6 +113,12 @@ func (it *item) first() ids.Revision {
 	return it.gap
 }
 
+// replays reports whether the item starts with events from before its watcher was created, even if they were evicted.
+func (it *item) replays() bool {
+	first := it.first()
+	return first > 0 && first <= it.w.created
+}
+
 // itemOverhead is the approximate size of a queued response without its events.
 const itemOverhead = 128
 
@@ -129,8 +140,11 @@ func (st *Stream) WakeUp() {
 // Push queues events of a watcher, which are whole revisions. It returns -1 if all were queued, else the last
 // revision that was. A watcher that is held has no space.
 //
+// Some clients take a response for one write. So, as in etcd, revisions are merged only if they precede the watcher's
+// creation, or if it has fallen behind.
+//
 // Some clients resume after the revision of the last header, so no header may be ahead of events still to come. Each
-// response has the revision of its last event, except that the final one has at least complete: the revision up to
+// response has the revision of its last event, except that a final merged one has at least complete: the revision up to
 // which no further events follow, or 0.
 func (w *Watcher) Push(events []*event.Released, complete ids.Revision) (sent ids.Revision) {
 	st := w.st
@@ -148,18 +162,23 @@ func (w *Watcher) Push(events []*event.Released, complete ids.Revision) (sent id
 		st.mu.Unlock()
 		return 0
 	}
-	event.Cut(events, func(part []*event.Released) bool {
+	mergeUpTo := w.created
+	if w.lagging {
+		mergeUpTo = math.MaxInt64
+	}
+	event.Cut(events, mergeUpTo, func(part []*event.Released) bool {
 		if len(part) < len(events) {
 			part = slices.Clone(part) // or it would keep the other parts in memory
 		}
 		it := newItem(w, part)
+		it.merged = it.rev <= mergeUpTo
 		if !st.admitLocked(&it) {
 			full = true
 			return false
 		}
 		queued = it.rev
 		count += len(part)
-		if count == len(events) {
+		if it.merged && count == len(events) {
 			it.rev = max(it.rev, complete)
 		}
 		st.mu.queue = append(st.mu.queue, it)
@@ -226,7 +245,6 @@ func (st *Stream) serve() error {
 			<-st.ctx.Done() // the call is over
 			return st.ctx.Err()
 		}
-		st.checkAdmission()
 		st.Turn()
 		select {
 		case <-st.wake:
@@ -277,7 +295,6 @@ func (st *Stream) sendNext(n int) error {
 			return err
 		}
 		st.sent(it)
-		st.checkAdmission()
 	}
 	return nil
 }
@@ -344,7 +361,11 @@ func (st *Stream) send(it *item) error {
 	}
 	if it.resp != nil {
 		it.resp.Header.RaftTerm = st.header().RaftTerm // events that were queued earlier may have had a later term
-		return st.out.Send(it.resp)
+		err := st.out.Send(it.resp)
+		if it.cancels != nil {
+			st.noteAnswered(it.cancels, true) // a client could skip it like a replay
+		}
+		return err
 	}
 	return st.sendEvents(it)
 }
@@ -369,7 +390,6 @@ func (st *Stream) wanted(it *item) bool {
 
 // close removes all watchers.
 func (st *Stream) close() {
-	st.admission.close()
 	st.mu.Lock()
 	st.memory.Close()
 	st.mu.closed = true

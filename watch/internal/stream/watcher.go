@@ -53,6 +53,7 @@ type Watcher struct {
 	m    FanIn // guarded by st.mu; nil once detached
 	hold *hold // guarded by st.mu; nil unless the watcher is held
 
+	created  ids.Revision // the header of the response "created"; written under st.mu, before it has events
 	notified ids.Revision // guarded by st.mu: the revision of its last progress notification
 
 	extraWait atomic.Int32 // milliseconds that are added to FetchWaitMs
@@ -65,6 +66,9 @@ type Watcher struct {
 	due    bool  // guarded by st.mu: send a progress notification at the next tick
 	cutOff bool  // guarded by st.mu: it is dead, and its queued responses are dropped
 	sent   rate  // the rate of events sent; guarded by st.mu
+
+	lagging  bool // guarded by st.mu: its stream was full, and it has not been synced since
+	answered bool // it was sent a whole revision, or its cancellation; written by the sender, under st.mu
 }
 
 // Span returns the addressed keys that are watched.
@@ -117,18 +121,13 @@ func (w *Watcher) SetState(s State) bool {
 		return false
 	}
 	w.state = s
+	if s == Synced {
+		w.lagging = false
+	}
 	if len(st.mu.rounds) > 0 {
 		st.WakeUp()
 	}
 	return true
-}
-
-// canceled reports whether the watcher is gone or dead.
-func (w *Watcher) canceled() bool {
-	st := w.st
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	return w.state >= dead
 }
 
 // FanIn returns the watcher's fan-in, or nil if it has none yet or has left it.
@@ -177,6 +176,7 @@ func (w *Watcher) FallBehind(c CatchUp) {
 		st.mu.Unlock()
 		return
 	}
+	w.lagging = true
 	st.mu.behind = append(st.mu.behind, c)
 	st.mu.Unlock()
 	st.WakeUp()
@@ -202,7 +202,8 @@ func (st *Stream) cancelBelow(w *Watcher, floor ids.Revision, reason string) {
 	w.state = dead
 	r := st.endHoldLocked(w)
 	w.cutOff = r != nil // the hold may have dropped events, and the client may not see the rest
-	st.queueLocked(item{resp: resp})
+	st.endTurnLocked(w).Release()
+	st.queueLocked(item{resp: resp, cancels: w})
 	st.mu.Unlock()
 	if r != nil && r.c != nil {
 		r.c.Done()

@@ -1,0 +1,170 @@
+package budget
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// TestResponses: in any order of calls, responses stay within the class and one overdraft, each gets its turn once the
+// others are released, and nothing stays counted.
+func TestResponses(t *testing.T) {
+	const limit, largest = 32 << 20, 12 << 20
+	values := [][]byte{make([]byte, 100<<10), make([]byte, 1<<20)}
+	for seed := range uint64(50) {
+		synctest.Test(t, func(t *testing.T) {
+			b := New(limit)
+			var streams sync.WaitGroup
+			for i := range uint64(30) {
+				rng := rand.New(rand.NewPCG(seed, i))
+				send := func(ctx context.Context) {
+					r := b.NewResponse(Party{User: "abc"[rng.IntN(3):]}, &Handoff{}, rng.IntN(2) == 0)
+					defer r.Release()
+					f := Footprint{Private: largest >> rng.IntN(11), Shared: values[rng.IntN(3):]}
+					if !r.Add(f) {
+						if r.Reserve(ctx, f.Bytes()) != nil {
+							return
+						}
+						if !r.Add(f) {
+							t.Errorf("seed %d: a reservation was refused", seed)
+						}
+						r.Trim()
+					}
+					if used := b.Granted(Watches); used > b.Most(Watches)+largest+2<<20 {
+						t.Errorf("seed %d: %d bytes are in use", seed, used)
+					}
+					time.Sleep(time.Duration(rng.IntN(1000)) * time.Millisecond)
+				}
+				streams.Go(func() {
+					for range 5 {
+						send(t.Context())
+						impatient, cancel := context.WithTimeout(t.Context(), time.Second)
+						send(impatient)
+						cancel()
+					}
+				})
+			}
+			streams.Wait()
+			if b.Granted(Watches) != 0 || b.Waiting(Watches) != 0 || len(b.mu.sending.senders) > 0 {
+				t.Fatalf("seed %d: %d bytes are still in use, and %d wait", seed, b.Granted(Watches), b.Waiting(Watches))
+			}
+		})
+	}
+}
+
+// enqueue puts a response into the line until the test ends. The channel is closed at its turn.
+func enqueue(t *testing.T, r *Response, bytes int64) <-chan struct{} {
+	turn := make(chan struct{})
+	go func() {
+		if r.Reserve(t.Context(), bytes) == nil {
+			close(turn)
+		}
+	}()
+	synctest.Wait()
+	return turn
+}
+
+// flood admits responses of 1 MiB until one has to wait. It returns the admitted ones.
+func flood(t *testing.T, b *Broker, user string, slow bool) (admitted []*Response) {
+	for {
+		r := b.NewResponse(Party{User: user}, &Handoff{Conn: len(admitted)}, slow)
+		if !r.Add(Footprint{Private: 1 << 20}) {
+			enqueue(t, r, 1<<20)
+			return admitted
+		}
+		admitted = append(admitted, r)
+	}
+}
+
+// TestResponseShares: a user holds what it leaves free, and its slow responses half of that. Others pass those that wait.
+func TestResponseShares(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := New(256 << 20) // 112 MiB are for ordinary responses
+		got := []int{
+			len(flood(t, b, "a", true)), len(flood(t, b, "a", false)), len(flood(t, b, "b", true)), len(flood(t, b, "b", false)),
+		}
+		if want := []int{28, 28, 14, 14}; !slices.Equal(got, want) {
+			t.Errorf("admitted %v MiB, want %v", got, want)
+		}
+		passed := 0
+		for b.NewResponse(Party{User: "a"}, &Handoff{}, true).Add(Footprint{Private: 64 << 10}) {
+			passed++
+		}
+		if passed != 64 {
+			t.Errorf("%d tiny responses have passed the line, want 4 MiB of them", passed)
+		}
+	})
+}
+
+// TestResponsesKeepTheirTurn: a response that fits does not pass a larger one of its user and lane.
+func TestResponsesKeepTheirTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := New(256 << 20)
+		admitted := flood(t, b, "a", true)
+		large := b.NewResponse(Party{User: "a"}, &Handoff{}, true)
+		turn := enqueue(t, large, 3<<20)
+		admitted[0].Release()
+		admitted[1].Release()
+		if b.NewResponse(Party{User: "a"}, &Handoff{}, true).Add(Footprint{Private: 1 << 20}) {
+			t.Error("a newcomer has passed the line")
+		}
+		admitted[2].Release()
+		admitted[3].Release()
+		<-turn
+	})
+}
+
+// TestResponsesLeaveRoomForWrites: their memory shrinks while other classes hold much, and returns when those are done.
+func TestResponsesLeaveRoomForWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := New(256 << 20)
+		p := NewBuffers(b, 0)
+		go p.Run(t.Context())
+		b.Count(Connections, 168<<20)
+		if n := len(flood(t, b, "a", false)); n != 20 {
+			t.Errorf("admitted %d MiB, want half of the 40 that are free", n)
+		}
+		b.Count(Connections, -168<<20)
+		p.Check()
+		synctest.Wait()
+		if b.Waiting(Watches) > 0 {
+			t.Error("a response still waits")
+		}
+	})
+}
+
+// TestAwaited: only a response whose memory would let another one go counts as awaited.
+func TestAwaited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := New(256 << 20)
+		admit := func(user string, bytes int64) *Response {
+			r := b.NewResponse(Party{User: user}, &Handoff{}, false)
+			if !r.Add(Footprint{Private: bytes}) {
+				enqueue(t, r, bytes)
+			}
+			return r
+		}
+		responses := map[string]*Response{"prompt": admit("a", 1<<20), "other": admit("b", 30<<20), "overdraft": admit("c", 100<<20)}
+		check := func(step string, want ...string) {
+			t.Helper()
+			for name, r := range responses {
+				if got := r.Awaited(false); got != slices.Contains(want, name) {
+					t.Errorf("%s: %s is awaited: %v", step, name, got)
+				}
+			}
+		}
+		check("nobody waits")
+		responses["slow"] = flood(t, b, "a", true)[0]
+		check("a slow one waits", "slow")
+		flood(t, b, "a", false)
+		check("a prompt one waits", "slow", "prompt")
+		admit("d", 200<<20)
+		check("one exceeds the class", "slow", "prompt", "overdraft")
+		admit("e", 40<<20)
+		check("others have left too little", "slow", "prompt", "overdraft", "other")
+	})
+}
