@@ -46,6 +46,7 @@ type readerGroup struct {
 	clients    int
 	valueBytes int
 	slow       bool // they read at slowRate; otherwise they read nothing
+	replay     bool // their gRPC watches start at the first revision
 	active     bool // another stream of the same gRPC connection keeps reading
 	prefix     string
 	token      string
@@ -144,6 +145,9 @@ func (r *readers) startGRPC(g readerGroup) {
 	case grpcWatch:
 		method = pb.Watch_Watch_FullMethodName
 		create := &pb.WatchCreateRequest{Key: key, RangeEnd: end}
+		if g.replay {
+			create.StartRevision = 1
+		}
 		request = &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}
 		response = &pb.WatchResponse{}
 	case grpcGet:

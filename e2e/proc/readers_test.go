@@ -128,7 +128,7 @@ func (b *bystander) work(d time.Duration) {
 	}
 }
 
-// awaitLargeEvent checks that the bystander gets an event that needs a place in the node's outbox.
+// awaitLargeEvent checks that the bystander gets an event that has to be admitted.
 func (b *bystander) awaitLargeEvent(rng *rand.Rand) {
 	n := b.node
 	n.t.Helper()
@@ -176,12 +176,48 @@ func TestUnreadWatchesOfActiveClients(t *testing.T) {
 			n := startLimited(t, transportFlags(transport == "grpc-go")...)
 			b, clients := n.newBystander(""), newReaders(n.ctx, t, n.Node)
 			rng := rand.New(rand.NewPCG(1, 1))
-			for i := range 24 { // their values exceed a user's share of the outbox
+			for i := range 70 { // their values exceed a user's share
 				key := fmt.Sprintf("config/%d/", i)
 				clients.start(readerGroup{kind: grpcWatch, clients: 1, active: true, prefix: key})
 				n.must(b.client.Put(n.ctx, key, randomValue(rng, 1_000_000)))
 			}
 			b.awaitLargeEvent(rng)
+		})
+	}
+}
+
+// TestFastWatcherBesideSlowOnes: more slow clients than fit the memory are all served in turn, and others pass them.
+func TestFastWatcherBesideSlowOnes(t *testing.T) {
+	longtest.Skip(t)
+	for name, replay := range map[string]bool{"replays of its user": true, "live watchers of another user": false} {
+		t.Run(name, func(t *testing.T) {
+			n, rng := startLimited(t), rand.New(rand.NewPCG(1, 1))
+			var token, writerName, bystanderName string
+			if !replay {
+				token = n.addUsers("slow", "bystander")["slow"]
+				writerName, bystanderName = "root", "bystander"
+			}
+			writer, clients := n.login(writerName), newReaders(n.ctx, t, n.Node)
+			value := randomValue(rng, 1_000_000)
+			for i := range 300 {
+				g := readerGroup{kind: grpcWatch, clients: 1, slow: true, replay: replay, token: token}
+				g.prefix = fmt.Sprintf("slow/%d/", i)
+				if replay {
+					n.must(writer.Put(n.ctx, g.prefix, value))
+				}
+				clients.start(g)
+				if !replay {
+					n.must(writer.Put(n.ctx, g.prefix, value))
+				}
+			}
+			b, begun := n.newBystander(bystanderName), time.Now()
+			b.awaitLargeEvent(rng)
+			took := time.Since(begun)
+			t.Logf("the put and its event took %v", took)
+			if slowRead := 1_000_000 * time.Second / slowRate; took > slowRead {
+				t.Errorf("that is longer than a slow client's turn of %v", slowRead)
+			}
+			b.work(readersTime)
 		})
 	}
 }

@@ -83,12 +83,13 @@ type watchPair struct {
 
 // watched is one watcher.
 type watched struct {
-	req    *pb.WatchCreateRequest
-	from   int64 // the first revision of interest
-	dead   bool  // canceled by compaction
-	want   int   // events that are due
-	before int   // events that it got from history
-	seen   [2]int
+	req     *pb.WatchCreateRequest
+	from    int64 // the first revision of interest
+	dead    bool  // canceled by compaction
+	want    int   // events that are due
+	before  int   // events that it got from history
+	created int64 // the revision at its creation
+	seen    [2]int
 }
 
 func (w *watchRun) do(ops int) {
@@ -298,7 +299,7 @@ func (w *watchRun) create(p *watchPair) {
 	if answer.Header.Revision != w.gen.Revision {
 		w.t.Fatalf("seed %d: created at %d, not %d", w.seed, answer.Header.Revision, w.gen.Revision)
 	}
-	x := &watched{req: req, from: req.StartRevision}
+	x := &watched{req: req, from: req.StartRevision, created: w.gen.Revision}
 	if x.from == 0 {
 		x.from = w.gen.Revision + 1
 	}
@@ -457,6 +458,10 @@ func (w *watchRun) compareEvents(p *watchPair, id int64, x *watched) {
 			if i > 0 && !list[i-1].Fragment && newest(list[i-1]) == r.Events[0].Kv.ModRevision {
 				w.t.Errorf("seed %d: revision %d is cut", w.seed, last)
 			}
+			first := r.Events[0].Kv.ModRevision
+			if k == 1 && last > x.created && (first != last || r.Header.Revision != last) {
+				w.t.Errorf("seed %d: a live response has revisions %d to %d, and the header %d", w.seed, first, last, r.Header.Revision)
+			}
 			if r.Fragment && k == 1 {
 				w.fragments++
 			}
@@ -466,7 +471,9 @@ func (w *watchRun) compareEvents(p *watchPair, id int64, x *watched) {
 	x.before = max(0, x.before-len(ours))
 	w.events += len(ours)
 	same := slices.EqualFunc(etcd, ours, func(a, b *mvccpb.Event) bool { return proto.Equal(a, b) })
-	if w.strict && !history { // in step: the same responses
+	// etcd merges new revisions too, until it has synchronized a watcher that starts in the past.
+	startsLive := x.from > x.created
+	if startsLive || w.strict && !history {
 		same = same && w.same(x, got)
 	}
 	if n := p.ours.count(id); !same || n != x.want {
