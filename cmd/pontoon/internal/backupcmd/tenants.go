@@ -75,8 +75,8 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 	case t == nil:
 		return nil, fmt.Errorf("the backups have no tenant %q at revision %d: check the name, or choose another point in time", o.tenant, p.Revision)
 	case predates(p, then, t):
-		return nil, fmt.Errorf("revision %d predates tenant %s, which starts at %d: choose a later point in time, or export "+
-			"the earlier keys with --namespace %q --force", p.Revision, tenancy.Label(t), t.Start, t.Prefix)
+		return nil, fmt.Errorf("revision %d predates tenant %s, which starts at %d: choose a later point in time; if the same "+
+			"customer has returned, export its earlier keys with --namespace %q --force", p.Revision, tenancy.Label(t), t.Start, t.Prefix)
 	}
 	o.scope = backup.Scope{Prefix: string(t.Prefix), Namespace: true}
 	return p, nil
@@ -107,7 +107,7 @@ func (o *restoreOptions) checkExportedPrefix(cmd *cobra.Command, a *archive.Arch
 
 func errPredates(p *archive.Point, t *pontoonpb.AuthTenant) error {
 	return fmt.Errorf("revision %d of these backups predates tenant %s, so its keys may be another tenant's: "+
-		"choose a later point in time or another prefix, or pass --force", p.Revision, tenancy.Label(t))
+		"choose a later point in time or another prefix, or pass --force if they are the same customer's", p.Revision, tenancy.Label(t))
 }
 
 // checkTenants returns the tenants that a restore in place changes, and a client that writes to no others. Without --force, it
