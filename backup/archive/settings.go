@@ -6,6 +6,10 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+
+	"github.com/pontoon-kv/pontoon/backup/etcdfile/saved"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // Settings names the file with the cluster's settings, such as quotas. It is encrypted like the pieces,
@@ -38,9 +42,9 @@ func (a *Archive) saveSettings(ctx context.Context, o *Options, m, base *Manifes
 	return &Settings{Digest: digest, Name: f.name, Size: f.size, SHA256: f.sha256}, err
 }
 
-// SettingsAt returns the cluster's settings at a point. saved is false if the backup is of an earlier release,
+// SettingsAt returns the cluster's settings at a point. found is false if the backup is of an earlier release,
 // which did not save them.
-func (a *Archive) SettingsAt(ctx context.Context, p *Point) (all map[string][]byte, saved bool, err error) {
+func (a *Archive) SettingsAt(ctx context.Context, p *Point) (all map[string][]byte, found bool, err error) {
 	if p.stateErr != nil || p.state.legacy() {
 		return nil, false, p.stateErr
 	}
@@ -48,4 +52,51 @@ func (a *Archive) SettingsAt(ctx context.Context, p *Point) (all map[string][]by
 		err = a.readFile(ctx, s.file(), &all)
 	}
 	return all, true, err
+}
+
+// NewTenants returns the tenants that a restore gets from the backup after its point, and the settings of that backup.
+// SettingsAt has none for them, or a predecessor's.
+func (a *Archive) NewTenants(
+	ctx context.Context, p *Point, from UsersFrom,
+) (tenants []*pontoonpb.AuthTenant, settings map[string][]byte, err error) {
+	if p.stateErr != nil {
+		return nil, nil, p.stateErr
+	}
+	var later *Manifest
+	switch { // as in UsersAt
+	case p.between() && from == UsersFromLater:
+		later = p.later()
+	case p.state.Revision < p.Revision:
+		later = p.top
+	default:
+		return nil, nil, nil
+	}
+	after, err := a.tenantsOf(ctx, later)
+	if err != nil || len(after) == 0 {
+		return nil, nil, err
+	}
+	before, err := a.tenantsOf(ctx, p.state)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, t := range after {
+		known := slices.ContainsFunc(before, func(old *pontoonpb.AuthTenant) bool { return tenancy.Same(old, t) })
+		existed := t.Start > 0 && t.Created <= int64(p.Revision) // a namespace of 0.5.0 has no start
+		if existed && !known {
+			tenants = append(tenants, t)
+		}
+	}
+	if len(tenants) > 0 && later.Settings != nil {
+		err = a.readFile(ctx, later.Settings.file(), &settings)
+	}
+	return tenants, settings, err
+}
+
+// tenantsOf returns the tenants of a backup. It has none if its users are corrupt, because no restore gets them then.
+func (a *Archive) tenantsOf(ctx context.Context, m *Manifest) ([]*pontoonpb.AuthTenant, error) {
+	auth, err := a.authOf(ctx, m)
+	if isDamaged(err) {
+		return nil, nil
+	}
+	return saved.Tenants(auth), err
 }

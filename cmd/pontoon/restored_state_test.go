@@ -63,6 +63,34 @@ func TestRestoreAsksForUsers(t *testing.T) {
 	imports(0, "authentication is on", "--revision", created, "--users-from=later")
 }
 
+// TestRestoreKeepsSettingsOfNewTenant restores a point between two backups. Only the settings of the tenant that was created
+// between the first and the point come from the second.
+func TestRestoreKeepsSettingsOfNewTenant(t *testing.T) {
+	longtest.SlowUnderRace(t)
+	t.Parallel()
+	withTenantHost(t, "old", func(h tenantHost) {
+		h.run(0, "tenant set old --keys 111", "")
+		h.put("/old/k", "1")
+		h.run(0, "backup create $DIR/b", "")
+		h.create("blue")
+		h.run(0, "tenant set blue --keys 222 --leases 333", "")
+		h.run(0, "rule set /blue/ --replicas=1 --yes", "")
+		point := h.put("/blue/k", "1")
+		h.put("/blue/k", "2")
+		h.create("late")
+		h.run(0, "rule set /late/ --replicas=1 --yes", "")
+		h.run(0, "tenant set old --keys 444", "")
+		h.put("/late/k", "1")
+		h.run(0, "backup create $DIR/b", "")
+
+		offline := &backupRun{t: t}
+		for _, flag := range []string{"--yes", "--users-from=later", "--without-auth"} {
+			offline.says("Restored settings: .*3 quotas, 1 placement rule", 0,
+				"import", filepath.Join(h.dir, "b"), "--revision", fmt.Sprint(point), "--data-dir", t.TempDir(), "--yes", flag)
+		}
+	})
+}
+
 // purge makes a tenant delete a secret and compact, as it would in etcd. It returns a revision that had the secret.
 func (h tenantHost) purge() (had int64) {
 	had = h.put("token", "<<secret>>")

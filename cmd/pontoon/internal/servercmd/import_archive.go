@@ -143,7 +143,7 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	var settings map[string][]byte
 	if o.past.withoutSettings {
 		s.omit("%s (--without-settings)", backupcmd.AllSettings)
-	} else if settings, err = s.restoreSettings(ctx, a, p, server.cfg.Replicas); err != nil {
+	} else if settings, err = s.restoreSettings(ctx, a, p, o.past.usersFrom, server.cfg.Replicas); err != nil {
 		return nil, err
 	}
 	bump := ids.Revision(jump.Restore)

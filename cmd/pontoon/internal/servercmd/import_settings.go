@@ -22,9 +22,9 @@ import (
 // restoreSettings returns the settings of a backup that the new cluster gets, and adds them and all others to
 // the report. replicas is the value of --replicas, which takes precedence.
 func (s *pastSource) restoreSettings(
-	ctx context.Context, a *archive.Archive, p *archive.Point, replicas int,
+	ctx context.Context, a *archive.Archive, p *archive.Point, from archive.UsersFrom, replicas int,
 ) (map[string][]byte, error) {
-	all, saved, err := a.SettingsAt(ctx, p)
+	all, saved, err := backupcmd.SettingsAt(ctx, a, p, from)
 	if err != nil {
 		return nil, fmt.Errorf("failed to read quotas and settings: %w (use --without-settings to skip them)", err)
 	}
