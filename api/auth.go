@@ -215,9 +215,9 @@ func (s *authServer) UserRevokeRole(
 // RoleAdd implements etcdserverpb.AuthServer.
 func (s *authServer) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb.AuthRoleAddResponse, error) {
 	// The name is reserved here, because the state machine must keep accepting it, as that of earlier releases does.
-	if r.GetName() == auth.ViewerRole {
+	if auth.IsBuiltIn(r.GetName()) {
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"pontoon: role %[1]s is built in: grant it with etcdctl user grant-role USER %[1]s", auth.ViewerRole)
+			"pontoon: role %[1]s is built in: grant it with etcdctl user grant-role USER %[1]s", r.GetName())
 	}
 	return changeAuth(ctx, s.svc, "RoleAdd", r, &pb.AuthRoleAddResponse{})
 }

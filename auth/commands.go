@@ -197,10 +197,10 @@ func (s *State) userGrantRole(r *pb.AuthUserGrantRoleRequest) (*edit, error) {
 	if u == nil {
 		return nil, rpctypes.ErrGRPCUserNotFound
 	}
-	if r.GetRole() != rootName && r.GetRole() != ViewerRole && s.roles[r.GetRole()] == nil {
+	if r.GetRole() != rootName && !IsBuiltIn(r.GetRole()) && s.roles[r.GetRole()] == nil {
 		return nil, rpctypes.ErrGRPCRoleNotFound
 	}
-	if len(u.GetNamespace()) > 0 && clusterWide(r.GetRole()) {
+	if len(u.GetNamespace()) > 0 && s.clusterWide(r.GetRole()) {
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: cannot grant role %s to user %q, who has a namespace: "+
 			"use another user, or run `pontoon tenant namespace remove` first", r.GetRole(), cut(u.GetName(), textMax))
 	}

@@ -224,7 +224,7 @@ func TestTokenOfDeletedTenant(t *testing.T) {
 				t.Errorf("%s claims %v at revision %d, check %d: got %v, want %v", user, revision, c.Revision(), i, got, want)
 			}
 		}
-		if want != nil && (c.CheckRoot(id) == nil || c.IsViewer(id)) {
+		if want != nil && (c.CheckRoot(id) == nil || c.HasBuiltIn(id, ViewerRole)) {
 			t.Errorf("%s claims %v, and has its successor's role", user, revision)
 		}
 	}

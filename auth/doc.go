@@ -40,7 +40,7 @@
 //   - An identity ends with its user's password or namespace, and with nothing else. In etcd each change of any
 //     user ends all JWTs, but for some calls none.
 //   - The name of a tenant's user cannot be added again once it is deleted: see retired.go.
-//   - There is a second built-in role, ViewerRole.
+//   - There are two more built-in roles, ViewerRole and OperatorRole.
 //   - A user can have a namespace: see namespace.go and tenant.go.
 //   - A range whose end is not above its key is checked as its key alone.
 //   - Granting a permission again replaces its type even if the role has others that begin with the same key.

@@ -23,7 +23,12 @@ import (
 // sizeMax, it must be the same on all replicas.
 const namespaceMax = 128
 
-func clusterWide(role string) bool { return role == rootName || role == ViewerRole }
+// clusterWide reports whether a role sees the whole cluster. A stored role named OperatorRole is an ordinary one, as it is
+// for the replicas of 0.8.0.
+func (s *State) clusterWide(role string) bool {
+	isOperator := role == OperatorRole && s.roles[role] == nil
+	return role == rootName || role == ViewerRole || isOperator
+}
 
 func (s *State) namespaceSet(r *pontoonpb.NamespaceSetRequest, start *pontoonpb.TenantStart) (*edit, error) {
 	if err := s.checkNamespace(r.GetUser(), r.GetPrefix()); err != nil {
@@ -90,7 +95,7 @@ func (s *State) checkNamespace(user string, prefix []byte) error {
 	if err := s.checkPrefix(prefix); err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(u.GetRoles(), clusterWide); i >= 0 {
+	if i := slices.IndexFunc(u.GetRoles(), s.clusterWide); i >= 0 {
 		return status.Errorf(codes.FailedPrecondition, "pontoon: user %q cannot have a namespace, because it has role %s: "+
 			"use another user, or revoke the role", cut(user, textMax), u.GetRoles()[i])
 	}

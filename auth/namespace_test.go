@@ -21,7 +21,7 @@ func TestNamespaceInvariants(t *testing.T) {
 		s := build(t, NewState(), userAdd("root"), give("root", "root"), roleAdd("r"), enable)
 		c := (*Copy)(nil).With(s.Since(0, false))
 		for range 1000 {
-			user, role := oneOf("u", "v", "w"), oneOf("r", "r", "root", ViewerRole)
+			user, role := oneOf("u", "v", "w"), oneOf("r", "r", "root", ViewerRole, OperatorRole)
 			set := &pontoonpb.NamespaceSetRequest{User: user, Prefix: []byte(oneOf("", "a", "a/", "a/b", "b", strings.Repeat("c", namespaceMax+1)))}
 			set.Preview = rng.IntN(10) == 0
 			remove := &pontoonpb.NamespaceRemoveRequest{User: user}
@@ -66,8 +66,8 @@ func brokenInvariant(c *Copy) string {
 			return "a namespace exists without auth"
 		case len(u.Namespace) > namespaceMax:
 			return "a namespace is too long"
-		case hasRoot(u) || slices.Contains(u.Roles, ViewerRole):
-			return "root or a viewer has a namespace"
+		case hasRoot(u) || slices.ContainsFunc(u.Roles, IsBuiltIn):
+			return "root, an operator or a viewer has a namespace"
 		case slices.ContainsFunc(users, contains):
 			return "one namespace contains another"
 		}

@@ -75,7 +75,7 @@ func (s *State) checkTenantAdd(r *pontoonpb.TenantAddCommand) error {
 
 // checkTenantName returns why a tenant cannot have a name. taken says that a user or a role has it.
 func checkTenantName(name string, taken bool) error {
-	if clusterWide(name) {
+	if name == rootName || name == ViewerRole { // OperatorRole is not a valid name anyway, and 0.8.0 does not reserve it
 		return status.Errorf(codes.AlreadyExists, "pontoon: the name %q is reserved: choose another", name)
 	}
 	if taken {

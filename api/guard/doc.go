@@ -21,5 +21,6 @@
 //	identity.go   finds out which client asks
 //	needs.go      the keys of each request
 //	viewer.go     what the viewer role may ask, and how keys are removed from its responses
+//	operator.go   what the operator role may ask, and what is withheld from it
 //	fresh.go      the newest copy, for refusals
 package guard

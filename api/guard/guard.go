@@ -39,8 +39,9 @@ type Config struct {
 	Tokens *auth.Tokens
 	Leases Leases
 	Limits eval.Limits
-	// CertAuth names clients without a token by the common name of their certificates (--client-cert-auth).
-	CertAuth bool
+	// CertAuth names clients without a token by their certificates (--client-cert-auth), and CertIdentity says how.
+	CertAuth     bool
+	CertIdentity auth.CertIdentity
 	// Timeout is how long a refusal may wait for a newer copy.
 	Timeout time.Duration
 }
@@ -91,8 +92,11 @@ func (g *Guard) Unary(ctx context.Context, r *Rule, req any, handle grpc.UnaryHa
 	if err != nil {
 		return nil, err
 	}
-	if r.needs == viewer && KeysHidden(ctx) {
+	switch limitedTo(ctx) {
+	case viewer:
 		return RedactResult(handle(ctx, req))
+	case operator:
+		return restrictResult(handle(ctx, req))
 	}
 	return handlePinned(ctx, req, handle)
 }
@@ -168,7 +172,7 @@ type pass struct {
 	ctx     auth.PassContext // carries the client's token or certificate
 	version atomic.Uint64
 	leased  atomic.Pointer[leased] // nil: the request names no lease
-	viewer  atomic.Bool            // it is permitted only by auth.ViewerRole
+	limit   atomic.Uint32          // a level; see limitedTo
 
 	condition *binding.Condition // nil: none
 
@@ -228,11 +232,8 @@ func (p *pass) try(ctx context.Context, c *auth.Copy) (refusal, err error) {
 		refusal = c.Check(id)
 	case request:
 		refusal = cmp.Or(by.may(p.req), checkCondition(p.condition, c))
-	case viewer:
-		if refusal = c.CheckRoot(id); refusal != nil && c.IsViewer(id) && viewerMayAsk(p.req) {
-			p.viewer.Store(true)
-			refusal = nil
-		}
+	case viewer, operator:
+		refusal = p.tryBuiltIn(c, id)
 	default:
 		refusal = c.CheckRoot(id)
 	}
@@ -246,6 +247,30 @@ func (p *pass) try(ctx context.Context, c *auth.Copy) (refusal, err error) {
 		p.permitted(&by)
 	}
 	return refusal, err
+}
+
+// tryBuiltIn checks a request that a built-in role may permit, and notes if nothing else does.
+func (p *pass) tryBuiltIn(c *auth.Copy, id auth.Identity) (refusal error) {
+	refusal = c.CheckRoot(id)
+	switch {
+	case refusal == nil:
+	case c.HasBuiltIn(id, auth.OperatorRole):
+		if refusal = checkOperatorRequest(p.req); refusal == nil {
+			p.limit.Store(uint32(operator))
+		}
+	case p.rule.needs == viewer && c.HasBuiltIn(id, auth.ViewerRole) && viewerMayAsk(p.req):
+		p.limit.Store(uint32(viewer))
+		refusal = nil
+	}
+	return refusal
+}
+
+// limitedTo returns viewer or operator if only that role has permitted a request, and otherwise open.
+func limitedTo(ctx context.Context) level {
+	if p, ok := auth.PassOf(ctx).(*pass); ok {
+		return level(p.limit.Load())
+	}
+	return open
 }
 
 // Fresh returns a copy of the users and roles with every change that was acknowledged before the call.

@@ -36,7 +36,7 @@ func (g *Guard) identify(ctx context.Context, c *auth.Copy) (auth.Identity, erro
 		return recipeClient(ctx), nil
 	case credentials.TLSInfo:
 		if cert := verified(info); cert != nil && g.cfg.CertAuth {
-			return auth.Identity{User: cert.Subject.CommonName, Since: auth.Certified}, nil
+			return auth.Identity{User: g.cfg.CertIdentity.UserOf(cert), Since: auth.Certified}, nil
 		}
 	}
 	return auth.Identity{}, nil
@@ -84,6 +84,17 @@ func (g *Guard) CheckUser(ctx context.Context) (string, error) {
 		return "", nil // a deleted tenant's clients must not use up the quotas of its successor
 	}
 	return id.User, err
+}
+
+// IsPrivileged reports whether a call's client has the root or the operator role, or needs none, as far as this node's copy
+// of the users knows. It does not block.
+func (g *Guard) IsPrivileged(ctx context.Context) bool {
+	c := g.cfg.Store.Copy()
+	if !c.Enabled() || FromOwner(ctx) {
+		return true
+	}
+	id, err := g.identify(ctx, c)
+	return err == nil && (c.CheckRoot(id) == nil || c.HasBuiltIn(id, auth.OperatorRole))
 }
 
 // Certificate returns the verified certificate of a call's client, or nil.

@@ -36,6 +36,9 @@ func (c *client) may(req any) error {
 		if t := c.caller().Tenant; t != nil {
 			return c.write(ids.Next(t.Prefix), tenancy.End(t.Prefix))
 		}
+		if _, defragments := r.(*pb.DefragmentRequest); defragments && c.copy.HasBuiltIn(c.Identity, auth.OperatorRole) {
+			return nil
+		}
 		return c.copy.CheckRoot(c.Identity)
 	case *pb.LeaseRevokeRequest:
 		return c.lease(r.GetID(), true)

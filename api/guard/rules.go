@@ -26,8 +26,10 @@ const (
 	identity
 	// request: it depends on the request, mostly on its keys. See needs.go.
 	request
-	// viewer: the root role, or auth.ViewerRole, which gets the response without keys. See viewer.go.
+	// viewer: as operator, or auth.ViewerRole, which gets the response without keys. See viewer.go.
 	viewer
+	// operator: the root role, or auth.OperatorRole within the limits of operator.go.
+	operator
 	// root: the role of that name.
 	root
 )
@@ -68,7 +70,7 @@ var rules = map[string]*Rule{
 	pb.Maintenance_Hash_FullMethodName:       {root, nil},
 	pb.Maintenance_HashKV_FullMethodName:     {root, nil},
 	pb.Maintenance_Snapshot_FullMethodName:   {request, nil},
-	pb.Maintenance_MoveLeader_FullMethodName: {root, nil},
+	pb.Maintenance_MoveLeader_FullMethodName: {operator, nil},
 	pb.Maintenance_Downgrade_FullMethodName:  {root, nil},
 
 	pb.Auth_Authenticate_FullMethodName:         {open, nil},
@@ -99,34 +101,35 @@ var rules = map[string]*Rule{
 	"/v3electionpb.Election/Observe":  {open, nil},
 	"/v3electionpb.Election/Resign":   {open, nil},
 
-	// A method is for viewers only if it changes nothing, and is still of use without keys.
+	// A method is for viewers only if it changes nothing, and is still of use without keys. It is for operators only
+	// if it returns no value, grants no access, destroys no data and sends none anywhere.
 	pontoonpb.Admin_RangeList_FullMethodName:     {viewer, nil},
 	pontoonpb.Admin_RangeShow_FullMethodName:     {viewer, nil},
-	pontoonpb.Admin_RangeSplit_FullMethodName:    {root, nil},
-	pontoonpb.Admin_RangeMerge_FullMethodName:    {root, nil},
-	pontoonpb.Admin_RangeTransfer_FullMethodName: {root, nil},
-	pontoonpb.Admin_RangeMove_FullMethodName:     {root, nil},
-	pontoonpb.Admin_RangeCheck_FullMethodName:    {root, nil},
+	pontoonpb.Admin_RangeSplit_FullMethodName:    {operator, nil},
+	pontoonpb.Admin_RangeMerge_FullMethodName:    {operator, nil},
+	pontoonpb.Admin_RangeTransfer_FullMethodName: {operator, nil},
+	pontoonpb.Admin_RangeMove_FullMethodName:     {operator, nil},
+	pontoonpb.Admin_RangeCheck_FullMethodName:    {operator, nil},
 	pontoonpb.Admin_SnapshotSave_FullMethodName:  {root, nil},
 	pontoonpb.Admin_Plan_FullMethodName:          {viewer, nil},
-	pontoonpb.Admin_NodeState_FullMethodName:     {root, nil},
-	pontoonpb.Admin_JobEnd_FullMethodName:        {root, nil},
+	pontoonpb.Admin_NodeState_FullMethodName:     {operator, nil},
+	pontoonpb.Admin_JobEnd_FullMethodName:        {operator, nil},
 	pontoonpb.Admin_Audit_FullMethodName:         {root, nil},
 	pontoonpb.Admin_Memory_FullMethodName:        {viewer, nil},
 	pontoonpb.Admin_Overview_FullMethodName:      {viewer, nil},
 	pontoonpb.Admin_Ranges_FullMethodName:        {viewer, nil},
 	pontoonpb.Admin_Keys_FullMethodName:          {request, nil}, // needs read permission for the keys that it lists
-	pontoonpb.Admin_Heat_FullMethodName:          {root, nil},
-	pontoonpb.Admin_Slow_FullMethodName:          {root, nil},
-	pontoonpb.Admin_Watchers_FullMethodName:      {root, nil},
-	pontoonpb.Admin_Transactions_FullMethodName:  {root, nil},
-	pontoonpb.Admin_NodeLog_FullMethodName:       {root, nil},
-	pontoonpb.Admin_NodeDebug_FullMethodName:     {root, nil},
+	pontoonpb.Admin_Heat_FullMethodName:          {operator, nil},
+	pontoonpb.Admin_Slow_FullMethodName:          {operator, nil},
+	pontoonpb.Admin_Watchers_FullMethodName:      {operator, nil},
+	pontoonpb.Admin_Transactions_FullMethodName:  {operator, nil},
+	pontoonpb.Admin_NodeLog_FullMethodName:       {operator, nil},
+	pontoonpb.Admin_NodeDebug_FullMethodName:     {operator, nil},
 	pontoonpb.Admin_Settings_FullMethodName:      {viewer, nil},
-	pontoonpb.Admin_SettingPut_FullMethodName:    {root, nil},
+	pontoonpb.Admin_SettingPut_FullMethodName:    {operator, nil},
 	pontoonpb.Admin_FinishUpgrade_FullMethodName: {root, nil},
 
-	pontoonpb.Usage_UserUsage_FullMethodName:       {root, nil},
+	pontoonpb.Usage_UserUsage_FullMethodName:       {operator, nil},
 	pontoonpb.Recovery_RecoveryPlan_FullMethodName: {root, nil},
 	pontoonpb.Recovery_RangeRecover_FullMethodName: {root, nil},
 
@@ -136,10 +139,10 @@ var rules = map[string]*Rule{
 
 	pontoonpb.Namespaces_NamespaceSet_FullMethodName:    {root, nil},
 	pontoonpb.Namespaces_NamespaceRemove_FullMethodName: {root, nil},
-	pontoonpb.Namespaces_NamespaceList_FullMethodName:   {root, nil},
+	pontoonpb.Namespaces_NamespaceList_FullMethodName:   {operator, nil},
 
 	pontoonpb.Tenants_TenantCreate_FullMethodName:     {root, nil},
-	pontoonpb.Tenants_TenantList_FullMethodName:       {root, nil},
+	pontoonpb.Tenants_TenantList_FullMethodName:       {operator, nil},
 	pontoonpb.Tenants_TenantDelete_FullMethodName:     {root, nil},
 	pontoonpb.Tenants_TenantForget_FullMethodName:     {root, nil},
 	pontoonpb.Tenants_TenantRaiseStart_FullMethodName: {root, nil},

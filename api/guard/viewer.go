@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/status"
@@ -44,10 +43,7 @@ func viewerMayAsk(req any) bool {
 }
 
 // KeysHidden reports whether a request was permitted only because its client is a viewer.
-func KeysHidden(ctx context.Context) bool {
-	p, ok := auth.PassOf(ctx).(*pass)
-	return ok && p.viewer.Load()
-}
+func KeysHidden(ctx context.Context) bool { return limitedTo(ctx) == viewer }
 
 // hidden replaces a key that a viewer may not see.
 const hidden = "(hidden)"
@@ -69,6 +65,7 @@ func RedactResult(resp any, err error) (any, error) {
 		m.Settings = slices.DeleteFunc(m.Settings, func(s *pontoonpb.SettingRecord) bool {
 			return !slices.Contains(viewerSettings, s.Name)
 		})
+		m.Partial = true
 		return m, nil
 	case *pontoonpb.OverviewResponse:
 		m.KeysHidden = true

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -109,6 +110,9 @@ func (s *store) set(ctx context.Context, name string, value []byte) error {
 // settings returns the cluster settings of a Pontoon.
 func (s *store) settings(ctx context.Context) (map[string][]byte, error) {
 	resp, err := pontoonpb.NewAdminClient(s.conn).Settings(ctx, &pontoonpb.SettingsRequest{Linearizable: true})
+	if resp.GetPartial() { // the settings of adoptions are hidden, and would seem to be absent
+		return nil, rpctypes.ErrGRPCPermissionDenied
+	}
 	settings := map[string][]byte{}
 	for _, r := range resp.GetSettings() {
 		settings[r.Name] = r.Value

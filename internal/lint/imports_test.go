@@ -25,7 +25,7 @@ var packages = map[string][]string{
 	"cluster":          {"backup", "lease", "placement", "rangegroup", "multiraft", "storage", "proto"},
 	"api/carry":        {"api/intake", "proto"},
 	"api/grpcserver":   {"api/intake"},
-	"api/guard":        {"router", "api/sniff", "auth", "lease", "rangegroup/eval", "proto"},
+	"api/guard":        {"router", "api/sniff", "placement/rule", "auth", "lease", "rangegroup/eval", "proto"},
 	"router/rangefeed": {"router", "auth", "rangegroup", "watch", "proto"},
 	"router":           {"auth", "rangegroup", "proto"},
 

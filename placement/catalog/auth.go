@@ -19,8 +19,11 @@ func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 	if err := k.needs(FeatureAuth); err != nil {
 		return Result{Err: err}, nil
 	}
-	if !k.Has(FeatureViewer) && k.auth.GrantsViewer(c) {
+	if !k.Has(FeatureViewer) && k.auth.GrantsBuiltIn(c, auth.ViewerRole) {
 		return Result{Err: Unready(FeatureViewer)}, nil
+	}
+	if !k.Has(FeatureOperator) && k.auth.GrantsBuiltIn(c, auth.OperatorRole) {
+		return Result{Err: Unready(FeatureOperator)}, nil
 	}
 	if !k.Has(FeatureNamespaces) && changesNamespace(c) {
 		return Result{Err: Unready(FeatureNamespaces)}, nil

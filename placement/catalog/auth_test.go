@@ -41,18 +41,20 @@ func changeUsers(t *testing.T, k *Catalog, method string, request proto.Message)
 		Auth: &pontoonpb.AuthCommand{Method: method, Request: b}}})
 }
 
-// TestViewerNeedsUpgrade: a replica of an earlier release would reject the grant of the built-in role.
-func TestViewerNeedsUpgrade(t *testing.T) {
-	k := New(Bootstrap{})
-	k.finishUpgrade([]string{FeatureAuth})
-	changeUsers(t, k, "UserAdd", &pb.AuthUserAddRequest{Name: "u"})
-	grant := &pb.AuthUserGrantRoleRequest{User: "u", Role: auth.ViewerRole}
-	if r, records := changeUsers(t, k, "UserGrantRole", grant); r.Err == nil || len(records) > 0 {
-		t.Errorf("during the upgrade: %v, %d records", r.Err, len(records))
-	}
-	k.finishUpgrade(Features())
-	if r, _ := changeUsers(t, k, "UserGrantRole", grant); r.Err != nil {
-		t.Errorf("after the upgrade: %v", r.Err)
+// TestBuiltInRolesNeedUpgrade: a replica of an earlier release would reject the grant of a built-in role.
+func TestBuiltInRolesNeedUpgrade(t *testing.T) {
+	for feature, role := range map[string]string{FeatureViewer: auth.ViewerRole, FeatureOperator: auth.OperatorRole} {
+		k := New(Bootstrap{})
+		k.finishUpgrade(lacking([]string{feature}, Features()))
+		changeUsers(t, k, "UserAdd", &pb.AuthUserAddRequest{Name: "u"})
+		grant := &pb.AuthUserGrantRoleRequest{User: "u", Role: role}
+		if r, records := changeUsers(t, k, "UserGrantRole", grant); r.Err == nil || len(records) > 0 {
+			t.Errorf("%s during the upgrade: %v, %d records", role, r.Err, len(records))
+		}
+		k.finishUpgrade(Features())
+		if r, _ := changeUsers(t, k, "UserGrantRole", grant); r.Err != nil {
+			t.Errorf("%s after the upgrade: %v", role, r.Err)
+		}
 	}
 }
 

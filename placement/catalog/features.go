@@ -77,6 +77,7 @@ const (
 	FeatureStrictRules     = "strict-rules"
 	FeatureRetiredNames    = "retired-names"
 	FeatureDeletionReserve = "deletion-reserve"
+	FeatureOperator        = "operator"
 )
 
 type feature struct {
@@ -153,6 +154,8 @@ var features = []feature{
 	{FeatureDeletedTenants, "rejection of deleted tenants' certificates"},
 	// 0.7.0 can read such blob files, but would let their garbage fill a disk or a quota.
 	{FeatureSmallBlobs, "cheaper overwrites of small values"},
+	// A replica of 0.8.0 rejects the grant, and so would differ from the others.
+	{FeatureOperator, "the operator role"},
 	// 0.8.0 would put replicas on excluded nodes, and its replicas reject a batch of rules that has the field.
 	{FeatureStrictRules, "placement rules that require or forbid labels without --fallback"},
 	// 0.8.0 cannot read their records, and would give a retired name or prefix to another customer.

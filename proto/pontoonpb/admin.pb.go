@@ -539,7 +539,7 @@ type AuditRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // of calls that name keys in [key, range_end), as in etcd's RangeRequest
 	RangeEnd      []byte                 `protobuf:"bytes,2,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
-	User          string                 `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`                       // or the common name of the certificate, if the client has not said which user it is
+	User          string                 `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`                       // or the name in the certificate, if the client has not said which user it is
 	Method        string                 `protobuf:"bytes,4,opt,name=method,proto3" json:"method,omitempty"`                   // Put, or KV/Put
 	SinceNs       int64                  `protobuf:"varint,5,opt,name=since_ns,json=sinceNs,proto3" json:"since_ns,omitempty"` // Unix time
 	UntilNs       int64                  `protobuf:"varint,6,opt,name=until_ns,json=untilNs,proto3" json:"until_ns,omitempty"`
@@ -1209,7 +1209,7 @@ type ReplicaHash struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Node    uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	Replica uint64                 `protobuf:"varint,2,opt,name=replica,proto3" json:"replica,omitempty"`
-	Hash    uint64                 `protobuf:"fixed64,3,opt,name=hash,proto3" json:"hash,omitempty"`
+	Hash    uint64                 `protobuf:"fixed64,3,opt,name=hash,proto3" json:"hash,omitempty"` // withheld from the operator role, because it would confirm a guessed value
 	Error   string                 `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"` // why there is none
 	Odd     bool                   `protobuf:"varint,5,opt,name=odd,proto3" json:"odd,omitempty"`
 	// Set, along with error, in the response to a poll if the replica is still working. It grows with the work done.
@@ -1375,6 +1375,7 @@ func (x *SettingsRequest) GetLinearizable() bool {
 type SettingsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Settings      []*SettingRecord       `protobuf:"bytes,1,rep,name=settings,proto3" json:"settings,omitempty"` // by name
+	Partial       bool                   `protobuf:"varint,2,opt,name=partial,proto3" json:"partial,omitempty"`  // the client lacks the root role, and gets only some kinds of settings
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1414,6 +1415,13 @@ func (x *SettingsResponse) GetSettings() []*SettingRecord {
 		return x.Settings
 	}
 	return nil
+}
+
+func (x *SettingsResponse) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
 }
 
 type RangeListRequest struct {
@@ -2986,9 +2994,10 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\bRecorded\"5\n" +
 	"\x0fSettingsRequest\x12\"\n" +
-	"\flinearizable\x18\x01 \x01(\bR\flinearizable\"H\n" +
+	"\flinearizable\x18\x01 \x01(\bR\flinearizable\"b\n" +
 	"\x10SettingsResponse\x124\n" +
-	"\bsettings\x18\x01 \x03(\v2\x18.pontoonpb.SettingRecordR\bsettings\"}\n" +
+	"\bsettings\x18\x01 \x03(\v2\x18.pontoonpb.SettingRecordR\bsettings\x12\x18\n" +
+	"\apartial\x18\x02 \x01(\bR\apartial\"}\n" +
 	"\x10RangeListRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x1d\n" +

@@ -146,7 +146,8 @@ type OverviewResponse struct {
 	History           []*RateSample   `protobuf:"bytes,32,rep,name=history,proto3" json:"history,omitempty"`                                               // of the last 10 minutes, oldest first; a new placement leader starts over
 	Backups           *BackupOverview `protobuf:"bytes,33,opt,name=backups,proto3" json:"backups,omitempty"`                                               // absent: unknown
 	Warnings          []*Problem      `protobuf:"bytes,34,rep,name=warnings,proto3" json:"warnings,omitempty"`                                             // need attention before they become problems; the cluster is still healthy
-	KeysHidden        bool            `protobuf:"varint,90,opt,name=keys_hidden,json=keysHidden,proto3" json:"keys_hidden,omitempty"`                      // the client has the viewer role, but not root
+	KeysHidden        bool            `protobuf:"varint,90,opt,name=keys_hidden,json=keysHidden,proto3" json:"keys_hidden,omitempty"`                      // the client has the viewer role, but neither the operator role nor root
+	Operator          bool            `protobuf:"varint,91,opt,name=operator,proto3" json:"operator,omitempty"`                                            // the client has the operator role, but not root
 	FatalPairs        uint32          `protobuf:"varint,40,opt,name=fatal_pairs,json=fatalPairs,proto3" json:"fatal_pairs,omitempty"`                      // pairs of nodes whose joint loss would cost some range its quorum
 	NodePairs         uint32          `protobuf:"varint,41,opt,name=node_pairs,json=nodePairs,proto3" json:"node_pairs,omitempty"`                         // all pairs of nodes; 0: unknown, or a single node
 	FaultTolerance    *FaultTolerance `protobuf:"bytes,50,opt,name=fault_tolerance,json=faultTolerance,proto3" json:"fault_tolerance,omitempty"`           // may_fail with failure domains; survives is its text
@@ -398,6 +399,13 @@ func (x *OverviewResponse) GetWarnings() []*Problem {
 func (x *OverviewResponse) GetKeysHidden() bool {
 	if x != nil {
 		return x.KeysHidden
+	}
+	return false
+}
+
+func (x *OverviewResponse) GetOperator() bool {
+	if x != nil {
+		return x.Operator
 	}
 	return false
 }
@@ -1660,7 +1668,7 @@ var File_overview_proto protoreflect.FileDescriptor
 const file_overview_proto_rawDesc = "" +
 	"\n" +
 	"\x0eoverview.proto\x12\tpontoonpb\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"\x11\n" +
-	"\x0fOverviewRequest\"\x8f\n" +
+	"\x0fOverviewRequest\"\xab\n" +
 	"\n" +
 	"\x10OverviewResponse\x12\x1d\n" +
 	"\n" +
@@ -1696,7 +1704,8 @@ const file_overview_proto_rawDesc = "" +
 	"\abackups\x18! \x01(\v2\x19.pontoonpb.BackupOverviewR\abackups\x12.\n" +
 	"\bwarnings\x18\" \x03(\v2\x12.pontoonpb.ProblemR\bwarnings\x12\x1f\n" +
 	"\vkeys_hidden\x18Z \x01(\bR\n" +
-	"keysHidden\x12\x1f\n" +
+	"keysHidden\x12\x1a\n" +
+	"\boperator\x18[ \x01(\bR\boperator\x12\x1f\n" +
 	"\vfatal_pairs\x18( \x01(\rR\n" +
 	"fatalPairs\x12\x1d\n" +
 	"\n" +

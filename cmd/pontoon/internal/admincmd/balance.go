@@ -372,6 +372,7 @@ func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
 			return nil
 		})
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, false)
 	return cmd
 }
@@ -379,7 +380,7 @@ func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
 func newBalanceSettingsCommand() *cobra.Command {
 	var (
 		o     cli.ViewOptions
-		c     cli.ChangeOptions
+		c     = cli.ChangeOptions{Needs: cli.OperatorRole}
 		set   []string
 		force bool
 	)

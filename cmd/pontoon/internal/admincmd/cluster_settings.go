@@ -25,7 +25,7 @@ import (
 func newClusterSettingsCommand() *cobra.Command {
 	var (
 		o     cli.ViewOptions
-		c     cli.ChangeOptions
+		c     = cli.ChangeOptions{Needs: cli.OperatorRole}
 		force bool
 	)
 	cmd := &cobra.Command{
@@ -74,6 +74,11 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		}
 		if rule.ImpliesFallback(name, []byte(value)) {
 			return fmt.Errorf(`invalid value of the setting %q: a rule that excludes nodes must state "fallback"; use pontoon rule set`, name)
+		}
+		if o.DryRun { // an operator may change only some settings
+			if err := a.PutSetting(ctx, &pontoonpb.SettingRecord{Name: name, Value: []byte(value)}, true); err != nil {
+				return err
+			}
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %q.\n", name, value)
 		warnOfSetting(cmd.OutOrStdout(), name, value)

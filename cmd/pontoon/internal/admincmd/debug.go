@@ -49,7 +49,7 @@ Unreachable nodes are skipped; use --data-dir to include the diagnostics on a st
 
 The archive contains no values, passwords, tokens or private keys. Keys, prefixes, user names and role names
 are replaced with hashes that are consistent across its files. The command lists the files before writing
-them. If auth is enabled, it requires the root role.`,
+them. If auth is enabled, it requires the role pontoon:operator or root.`,
 		Example: `  pontoon debug bundle
   pontoon debug bundle --data-dir /var/lib/pontoon  # if a node does not start`,
 		Args:              cli.NoArgs,
@@ -142,7 +142,7 @@ type collector struct {
 	a       *cli.Conn
 	mu      sync.Mutex
 	archive *bundle.Archive // guarded by mu
-	denied  error           // guarded by mu; the user lacks the role root
+	denied  error           // guarded by mu; the user is neither an operator nor root
 }
 
 // collect asks the cluster and each of its nodes. It fails only if no node answers at all, or if the user

@@ -160,6 +160,7 @@ func newJobCancelCommand() *cobra.Command {
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, false)
 	return cmd
 }

@@ -328,6 +328,7 @@ nothing is changed and the exit code is 1.`,
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, true)
 	return cmd
 }
@@ -429,6 +430,7 @@ func newNodeUndrainCommand() *cobra.Command {
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, false)
 	return cmd
 }

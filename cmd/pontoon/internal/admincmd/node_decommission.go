@@ -59,6 +59,7 @@ This is rejected while a range with a replica on one of them has lost quorum; se
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, true)
 	cmd.Flags().BoolVar(&lost, "lost", false, "the nodes have failed permanently: remove them without waiting for their replicas to move")
 	cmd.Flags().BoolVar(&force, "force", false,

@@ -48,6 +48,7 @@ The labels survive restarts. A changed --node-labels replaces them, unless it ha
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, false)
 	return cmd
 }

@@ -32,6 +32,7 @@ of the next range.`,
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, true)
 	return cmd
 }
@@ -137,6 +138,7 @@ still moves it. pontoon job list shows the pin, and pontoon job cancel releases 
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, true)
 	pin.register(cmd)
 	cmd.Flags().StringVar(&to, "to", "", "name or ID of the node to transfer leadership to")
@@ -236,6 +238,7 @@ says so if they would undo the move. pontoon job list shows the pin, and pontoon
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, true)
 	pin.register(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "name or ID of the node to move the replica from")

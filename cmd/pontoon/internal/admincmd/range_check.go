@@ -116,9 +116,10 @@ func checkRange(ctx context.Context, a *cli.Conn, args []string, patience time.D
 		}
 		for _, h := range resp.Replicas {
 			c := checkedReplica{Replica: h.Replica, Node: a.NodeName(h.Node), Odd: h.Odd, Error: h.Error}
-			if h.Error == "" {
+			if h.Hash != 0 { // an operator gets no hashes
 				c.Hash = fmt.Sprintf("%016x", h.Hash)
-			} else if r.Verdict == "same" { // the server compares only the replicas that have a hash
+			}
+			if h.Error != "" && r.Verdict == "same" { // the server compares only the replicas that have a hash
 				r.Verdict = "unknown"
 			}
 			r.Replicas = append(r.Replicas, c)

@@ -71,6 +71,7 @@ the bounds with pontoon range split, and then run pontoon range scatter. After -
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, true)
 	tenant.Register(cmd, "use the prefix of this tenant")
 	cmd.Flags().IntVar(&ranges, "ranges", 0, "number of ranges to split the prefix into")
@@ -171,6 +172,7 @@ not those of each prefix.`,
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, true)
 	tenant.Register(cmd, "use the prefix of this tenant")
 	return cmd

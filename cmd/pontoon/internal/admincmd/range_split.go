@@ -67,6 +67,7 @@ integers, and generated ones are spread evenly from 1 to 7fffffffffffffff. Dupli
 			})
 		},
 	}
+	o.Needs = cli.OperatorRole
 	o.Register(cmd, false)
 	cmd.Flags().StringVar(&named, "range", "", "ID of the range to split, or a key in it; the cluster chooses the split key")
 	cmd.Flags().BoolVar(&lease, "lease", false, "split the lease records, at lease IDs instead of keys")

@@ -228,6 +228,7 @@ type ruleOptions struct {
 }
 
 func (o *ruleOptions) register(cmd *cobra.Command) {
+	o.Needs = cli.OperatorRole
 	o.RegisterWithOutput(cmd, &o.view)
 	cmd.Flags().BoolVar(&o.force, "force", false, forceFitUsage)
 	o.tenant.Register(cmd, "use the prefix of this tenant")

@@ -232,6 +232,6 @@ func lossText(l *job.Loss) string {
 
 // getTargets returns what the cluster knows of its backups.
 func getTargets(ctx context.Context, a *cli.Conn, why cli.Purpose) ([]*job.Target, error) {
-	settings, err := a.SettingValues(ctx, why)
+	settings, err := a.AllSettingValues(ctx, why)
 	return job.Targets(settings), err
 }

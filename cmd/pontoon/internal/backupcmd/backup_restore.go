@@ -88,7 +88,7 @@ users or roles.`,
 		},
 	}
 	o.Register(cmd, false)
-	o.KeysOnly = true
+	o.Needs = cli.NoRole
 	fs := cmd.Flags()
 	fs.StringVar(&o.scope.Prefix, "prefix", "", "restore only the keys with this prefix (empty: all keys, in the running cluster)")
 	fs.StringVar(&o.tenant, "tenant", "", "restore only this tenant; with --out, its keys are written as it sees them")

@@ -176,7 +176,7 @@ func checkOwner(ctx context.Context, a *cli.Conn, location string) error {
 	if err != nil {
 		return err
 	}
-	settings, err := a.SettingValues(ctx, cli.ToChange)
+	settings, err := a.AllSettingValues(ctx, cli.ToChange)
 	if err != nil {
 		return err
 	}

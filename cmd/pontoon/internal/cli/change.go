@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -24,9 +25,20 @@ type ChangeOptions struct {
 	Yes    bool
 	DryRun bool
 	NoWait bool
-	// KeysOnly is set if the command only writes keys, so it does not need the root role.
-	KeysOnly bool
+	Needs  Role
 }
+
+// Role is what a user needs for a change while auth is enabled.
+type Role int
+
+const (
+	// RootRole is the default, so that a dry run never promises too much.
+	RootRole Role = iota
+	// OperatorRole is auth.OperatorRole, or root.
+	OperatorRole
+	// NoRole is for a command that only writes keys, which any role may permit.
+	NoRole
+)
 
 // Register adds the flags to a command. waits is set if the change may take a while.
 func (o *ChangeOptions) Register(cmd *cobra.Command, waits bool) {
@@ -93,14 +105,20 @@ func (o *ChangeOptions) Agreed(cmd *cobra.Command) (bool, error) {
 	return Ask(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
 }
 
-// mayChange fails if the user may see a preview, but not change the cluster. It probes the permission with a dry-run
-// split that has no key.
+// mayChange fails if the user may see a preview, but lacks the role for the change. The overview tells the user's role, even
+// without a quorum.
 func (o *ChangeOptions) mayChange(ctx context.Context) error {
-	if o.conn == nil || o.KeysOnly {
+	if o.conn == nil || o.Needs == NoRole {
 		return nil
 	}
-	if _, err := o.conn.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Preview: true}); status.Code(err) == codes.PermissionDenied {
+	overview, err := o.conn.Overview(ctx, &pontoonpb.OverviewRequest{})
+	if status.Code(err) == codes.PermissionDenied {
 		return err
+	}
+	isViewer := overview.GetKeysHidden()
+	lacksRoot := overview.GetOperator() && o.Needs == RootRole
+	if isViewer || lacksRoot {
+		return rpctypes.ErrGRPCPermissionDenied
 	}
 	return nil
 }

@@ -57,11 +57,12 @@ func (l *Login) remedy(text string) string {
 	case text == rpctypes.ErrUserEmpty.Error():
 		return "authentication required: pass --user, or a client certificate with --cert and --key"
 	case text == rpctypes.ErrPermissionDenied.Error() && l.User == "":
-		return "permission denied: pass --user with a user that has role root"
+		return "permission denied: pass --user with a user that has role root, or " + auth.OperatorRole + " for rebalancing"
 	case text == rpctypes.ErrPermissionDenied.Error():
 		name, _, _ := strings.Cut(l.User, ":")
-		return fmt.Sprintf("permission denied: user %[1]s lacks the role for this command: role root permits all, and "+
-			"%[2]s only status without keys (pass --user with such a user; a tenant's users cannot have these roles)", name, auth.ViewerRole)
+		return fmt.Sprintf("permission denied: user %[1]s lacks the role for this command: role root permits all, "+
+			"%[2]s rebalancing and diagnostics, and %[3]s only status without keys "+
+			"(pass --user with such a user; a tenant's users cannot have these roles)", name, auth.OperatorRole, auth.ViewerRole)
 	case text == rpctypes.ErrAuthFailed.Error() && len(l.variables) > 0:
 		return "authentication failed: invalid user name or password; any quotes, blanks or Windows line ending in " +
 			strings.Join(l.variables, " and ") + " are part of the value"

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // Purpose says why a command reads the cluster's settings.
@@ -25,14 +26,27 @@ func (p Purpose) Request() *pontoonpb.SettingsRequest {
 	return &pontoonpb.SettingsRequest{Linearizable: p == ToChange}
 }
 
-// SettingValues returns the cluster's settings by name.
+// SettingValues returns the cluster's settings by name. Without the root role, those are only the ones about placement and quotas.
 func (a *Conn) SettingValues(ctx context.Context, why Purpose) (map[string][]byte, error) {
 	resp, err := a.Settings(ctx, why.Request())
+	return valuesOf(resp), err
+}
+
+// AllSettingValues is SettingValues for a caller that must not mistake a hidden setting for an absent one.
+func (a *Conn) AllSettingValues(ctx context.Context, why Purpose) (map[string][]byte, error) {
+	resp, err := a.Settings(ctx, why.Request())
+	if resp.GetPartial() {
+		return nil, rpctypes.ErrGRPCPermissionDenied
+	}
+	return valuesOf(resp), err
+}
+
+func valuesOf(resp *pontoonpb.SettingsResponse) map[string][]byte {
 	values := map[string][]byte{}
 	for _, s := range resp.GetSettings() {
 		values[s.Name] = s.Value
 	}
-	return values, err
+	return values
 }
 
 // FixedSizeRemedy is the line that follows a FixedSizeWarning.

@@ -51,7 +51,7 @@ type planner func(ctx context.Context, c *cli.Conn) (*bulk.Changes, error)
 
 func (w *write) registerFlags(cmd *cobra.Command, forceUsage string) {
 	w.cmd = cmd
-	w.KeysOnly = true
+	w.Needs = cli.NoRole
 	w.RegisterWithOutput(cmd, &w.view)
 	w.register(cmd)
 	fs := cmd.Flags()

@@ -1,0 +1,98 @@
+package guard
+
+import (
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
+	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// An operator (auth.OperatorRole) sees the names and sizes of keys, but no values. Most of its methods need no limits.
+// A few requests also serve other purposes, so their fields and settings are checked against allowlists.
+
+// operatorFields lists the fields that an operator may set in these messages. Left out are those that can give up a quorum
+// (force), that nodes use to become ready (starting, joined), and that belong to adoptions and tenants.
+var operatorFields = map[protoreflect.Name][]protoreflect.Name{
+	"PlanQuery": {
+		"range_id", "node", "suppose", "suppose_job", "quotas", "tenant_usage", "await_node", "rules", "suppose_settings",
+		"history", "history_since_unix_ms", "range_limit",
+	},
+	"SetNodeState":  {"node", "state", "others", "labels"},
+	"SettingRecord": {"name", "value"},
+}
+
+// operatorMaySet reports whether a setting is about placement. Others can send data away (backups), or block writers
+// (quotas and adoptions).
+func operatorMaySet(setting string) bool {
+	return slices.Contains(viewerSettings, setting) || rule.IsChange(setting)
+}
+
+// checkOperatorRequest returns why an operator may not make a request to one of its methods. A preview has the same limits
+// as the change, so that a dry run predicts a denial.
+func checkOperatorRequest(req any) error {
+	switch r := req.(type) {
+	case *pontoonpb.SetNodeState:
+		return checkOperatorFields(r)
+	case *pontoonpb.SettingRecord:
+		if !operatorMaySet(r.GetName()) {
+			return status.Errorf(codes.PermissionDenied, "pontoon: permission denied: the setting %.80q requires the root role", r.GetName())
+		}
+		return checkOperatorFields(r)
+	case *pontoonpb.PlanQuery:
+		for _, setting := range slices.Concat(r.GetSupposeSettings(), r.GetRules().GetSuppose()) {
+			if err := checkOperatorRequest(setting); err != nil {
+				return err
+			}
+		}
+		if err := checkOperatorFields(r.GetSuppose()); err != nil {
+			return err
+		}
+		return checkOperatorFields(r)
+	}
+	return nil
+}
+
+func checkOperatorFields(message proto.Message) error {
+	m := message.ProtoReflect()
+	allowed := operatorFields[m.Descriptor().Name()]
+	for field := range m.Range {
+		if !slices.Contains(allowed, field.Name()) {
+			return status.Errorf(codes.PermissionDenied, "pontoon: permission denied: the option %q requires the root role", field.Name())
+		}
+	}
+	return nil
+}
+
+// restrictResult returns the result of a call as an operator may see it. It clones what it changes, because parts of a
+// response may be shared with the service.
+func restrictResult(resp any, err error) (any, error) {
+	if err != nil {
+		return nil, err
+	}
+	switch r := resp.(type) {
+	case *pontoonpb.SettingsResponse:
+		r = proto.CloneOf(r)
+		r.Settings = slices.DeleteFunc(r.Settings, func(s *pontoonpb.SettingRecord) bool {
+			return !operatorMaySet(s.Name) && !quota.IsSetting(s.Name) // other settings may hold anything
+		})
+		r.Partial = true
+		return r, nil
+	case *pontoonpb.RangeCheckResponse:
+		// Two splits isolate a key, and then the hash of its range would confirm a guessed value.
+		r = proto.CloneOf(r)
+		for _, replica := range r.Replicas {
+			replica.Hash = 0
+		}
+		return r, nil
+	case *pontoonpb.OverviewResponse:
+		r = proto.CloneOf(r)
+		r.Operator = true
+		return r, nil
+	}
+	return resp, nil
+}
