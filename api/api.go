@@ -170,8 +170,9 @@ type Config struct {
 	ClusterID uint64
 	Node      ids.NodeID
 	Limits    eval.Limits // zero: etcd's
-	// CertAuth names clients without a token by the common name of their certificates (--client-cert-auth).
-	CertAuth bool
+	// CertAuth names clients without a token by their certificates (--client-cert-auth), and CertIdentity says how.
+	CertAuth     bool
+	CertIdentity auth.CertIdentity
 	// ElectionTimeout (default 1 s) scales the timeouts. A client request may take 5 s and two election
 	// timeouts.
 	ElectionTimeout time.Duration

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/api/guard"
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/namespace"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 )
@@ -14,9 +15,19 @@ import (
 // etcd responds in the same way.
 var errAuditSealed = rpctypes.ErrGRPCStopped
 
-// record writes a call that has ended into the audit log. user is the client's name if it was looked up
-// before the call, else empty.
-func (svc *Services) record(ctx context.Context, method, user string, req, resp any, err error) {
+// auditedClient is what the audit log needs to know of a client before its call, because the call may delete the user,
+// revoke its role or turn auth off.
+type auditedClient struct {
+	user       string
+	privileged bool
+}
+
+func (svc *Services) auditedClient(ctx context.Context, method string) auditedClient {
+	return auditedClient{user: svc.guard.User(ctx), privileged: audit.IsAdministrative(method) && svc.guard.IsPrivileged(ctx)}
+}
+
+// record writes a call into the audit log. before is zero if the client was not looked up before the call.
+func (svc *Services) record(ctx context.Context, method string, before auditedClient, req, resp any, err error) {
 	if guard.FromRecipe(ctx) {
 		return // the client's own call is recorded, and not what a lock or an election does for it
 	}
@@ -24,14 +35,28 @@ func (svc *Services) record(ctx context.Context, method, user string, req, resp 
 	if !svc.audit.Wants(&call) {
 		return
 	}
-	call.Address, call.User = guard.Address(ctx), user
-	if user == "" {
+	call.Address, call.User, call.Privileged = guard.Address(ctx), before.user, before.privileged
+	// The node may have learned of the user or its role only during the call.
+	if call.User == "" {
 		call.User = svc.guard.User(ctx)
 	}
+	if !call.Privileged && audit.IsAdministrative(method) {
+		call.Privileged = svc.guard.IsPrivileged(ctx)
+	}
 	if c := guard.Certificate(ctx); c != nil {
-		call.Certificate, call.Serial = c.Subject.CommonName, c.SerialNumber.Text(16)
+		call.Certificate, call.Serial = svc.cfg.CertIdentity.UserOf(c), c.SerialNumber.Text(16)
 	}
 	svc.audit.Record(call)
+}
+
+// recordStart records a read that continues indefinitely, before it returns any data. After an error, it must return none.
+func (svc *Services) recordStart(ctx context.Context, method string, req any) error {
+	if !svc.audit.Enter() {
+		return errAuditSealed
+	}
+	defer svc.audit.Leave()
+	svc.record(ctx, method, auditedClient{}, req, nil, nil)
+	return nil
 }
 
 // enterAudit is audit.Log.Enter for the fast path, if the call is audited.
@@ -51,12 +76,17 @@ func (c *fastPathCall) leaveAudit() {
 	}
 }
 
-// recorded is a stream for one request. It keeps that for the audit log, and the last response if the log
-// wants it.
+// recorded is a stream for one request. It keeps what the audit log needs, and records an audited read when its first
+// response is sent.
 type recorded struct {
 	grpc.ServerStream
-	audited   bool
+	svc     *Services
+	method  string
+	prefix  namespace.Prefix
+	audited bool // every call of the method is recorded when it ends
+
 	req, resp any
+	responded bool
 }
 
 func (s *recorded) RecvMsg(m any) error {
@@ -70,6 +100,26 @@ func (s *recorded) RecvMsg(m any) error {
 func (s *recorded) SendMsg(m any) error {
 	if s.audited {
 		s.resp = m
+	} else if !s.responded {
+		if err := s.recordRead(); err != nil {
+			return err
+		}
 	}
+	s.responded = true
 	return s.ServerStream.SendMsg(m)
+}
+
+func (s *recorded) recordRead() error {
+	req := s.prefix.ForAudit(s.req)
+	if !s.svc.audit.WantsRead(req) {
+		return nil
+	}
+	return s.svc.recordStart(s.Context(), s.method, req)
+}
+
+// end records the stream's outcome. A read that has responded has its record already, unless it lost its permission.
+func (s *recorded) end(before auditedClient, err error) {
+	if s.audited || !s.responded || audit.IsRefusal(err) {
+		s.svc.record(s.Context(), s.method, before, s.prefix.ForAudit(s.req), s.resp, err)
+	}
 }

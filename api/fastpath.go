@@ -97,6 +97,8 @@ func (f *fastPathMethod) prepare(c *fastPathCall, call grpcserver.Waiting, req p
 	}
 	if m.audited {
 		c.user = f.in.svc.guard.User(call) // the user may be deleted before the call ends
+	} else if f.in.svc.audit.WantsRead(t.full) {
+		return false
 	}
 	c.ctx, ok = f.in.svc.guard.PermitNow(t.bind(call), m.rule, t.full)
 	return ok
@@ -140,7 +142,7 @@ func (c *fastPathCall) end(resp any, err error) {
 	}
 	c.in.attribute(c.call, c.req, resp, err)
 	if c.metrics.audited || err != nil {
-		c.in.svc.record(c.call, c.name, c.user, c.req, resp, err)
+		c.in.svc.record(c.call, c.name, auditedClient{user: c.user}, c.req, resp, err)
 	}
 	if c.namespaced {
 		resp, err = namespace.Of(c.ctx).Result(resp, err)

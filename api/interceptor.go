@@ -93,17 +93,15 @@ func (in *interceptor) serve(
 	if err != nil {
 		return nil, err
 	}
-	if m.audited {
+	var before auditedClient
+	if m.audited || in.svc.audit.WantsRead(t.prefix.ForAudit(t.full)) {
 		if !in.svc.audit.Enter() {
 			return nil, errAuditSealed
 		}
 		defer in.svc.audit.Leave()
+		before = in.svc.auditedClient(ctx, method)
 	}
 	m.started.Inc()
-	user := ""
-	if m.audited {
-		user = in.svc.guard.User(ctx) // the call may be the one that turns auth off
-	}
 	defer func() {
 		if p := recover(); p != nil {
 			resp, err = nil, in.panicked(method, p)
@@ -112,7 +110,7 @@ func (in *interceptor) serve(
 			in.metrics.failed.Inc()
 		}
 		in.attribute(ctx, t.full, resp, err)
-		in.svc.record(ctx, method, user, t.prefix.ForAudit(t.full), t.prefix.ForAudit(resp), err)
+		in.svc.record(ctx, method, before, t.prefix.ForAudit(t.full), t.prefix.ForAudit(resp), err)
 	}()
 	client, err := in.check(ctx, method)
 	if err != nil {
@@ -132,16 +130,18 @@ func (in *interceptor) stream(
 	if err != nil {
 		return err
 	}
+	var before auditedClient
 	if m.audited {
 		if !in.svc.audit.Enter() {
 			return errAuditSealed
 		}
 		defer in.svc.audit.Leave()
+		before = in.svc.auditedClient(ss.Context(), info.FullMethod)
 	}
 	m.started.Inc()
 	begun, prefix := time.Now(), in.svc.guard.Namespace(ss.Context())
 	ss = &meteredStream{ss, m, in}
-	kept := &recorded{ServerStream: ss, audited: m.audited}
+	kept := &recorded{ServerStream: ss, svc: in.svc, method: info.FullMethod, prefix: prefix, audited: m.audited}
 	if !info.IsClientStream {
 		ss = kept
 	}
@@ -151,7 +151,7 @@ func (in *interceptor) stream(
 		}
 		in.count(m, begun, err)
 		in.attribute(ss.Context(), kept.req, nil, err)
-		in.svc.record(ss.Context(), info.FullMethod, "", prefix.ForAudit(kept.req), kept.resp, err)
+		kept.end(before, err)
 	}()
 	client, err := in.check(ss.Context(), info.FullMethod)
 	if client != nil { // etcd also counts the streams that it rejects for lack of a leader

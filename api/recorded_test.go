@@ -283,15 +283,15 @@ func testAuditUsers(t *testing.T) {
 		req    proto.Message
 		want   string
 	}{
-		{alice, "KV/Put", put("/b", "a-secret-value"), "alice KV/Put [{/b  0}] map[] refused"},
-		{alice, "KV/Range", get("/b"), "alice KV/Range [{/b  0}] map[] refused"},
-		{alice, "KV/RangeStream", get("/b"), "alice KV/RangeStream [{/b  0}] map[] refused"},
-		{alice, "Watch/Watch", nil, "alice Watch/Watch [{a  0}] map[] refused"},
+		{alice, "KV/Put", put("/b", "a-secret-value"), "alice KV/Put [{/b  0 put}] map[] refused"},
+		{alice, "KV/Range", get("/b"), "alice KV/Range [{/b  0 get}] map[] refused"},
+		{alice, "KV/RangeStream", get("/b"), "alice KV/RangeStream [{/b  0 get}] map[] refused"},
+		{alice, "Watch/Watch", nil, "alice Watch/Watch [{a  0 watch}] map[] refused"},
 		{alice, "Lock/Unlock", &pontoonpb.UnlockRequest{Key: []byte("/b")},
-			"alice Lock/Unlock [{/b  0}] map[] refused"},
+			"alice Lock/Unlock [{/b  0 }] map[] refused"},
 		{alice, "Maintenance/Snapshot", nil, "alice Maintenance/Snapshot [] map[] refused"},
-		{t.Context(), "KV/Put", put("/a", ""), " KV/Put [{/a  0}] map[] refused"},
-		{wrong, "KV/Put", put("/a", ""), " KV/Put [{/a  0}] map[] refused"},
+		{t.Context(), "KV/Put", put("/a", ""), " KV/Put [{/a  0 put}] map[] refused"},
+		{wrong, "KV/Put", put("/a", ""), " KV/Put [{/a  0 put}] map[] refused"},
 		{t.Context(), "Auth/Authenticate", &pb.AuthenticateRequest{Name: "root", Password: "a-secret-guess"},
 			" Auth/Authenticate [] map[user:root] refused"},
 		{root, "Auth/UserChangePassword",

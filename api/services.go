@@ -105,7 +105,7 @@ func New(cfg Config, deps Deps) (*Services, error) {
 	}
 	svc.guard = guard.New(guard.Config{
 		Store: svc.auth.Store, Tokens: svc.auth.Tokens, Leases: leaseKeys{svc}, Limits: cfg.Limits,
-		CertAuth: cfg.CertAuth, Timeout: svc.timeout,
+		CertAuth: cfg.CertAuth, CertIdentity: cfg.CertIdentity, Timeout: svc.timeout,
 	})
 	svc.quotas = quotas{table: deps.Quotas, hub: deps.Watch, guard: svc.guard}
 	svc.gate = inflight.New(inflight.Config{

@@ -22,7 +22,7 @@ func (services WatchGuard) Client(ctx context.Context) watch.Client {
 	return watcher{Watcher: svc.guard.Watcher(ctx), ctx: ctx, adoptions: svc.adoptions}
 }
 
-// Permit implements watch.Guard. It records refusals itself, because the stream continues after one.
+// Permit implements watch.Guard. It records refusals and audited reads itself, because the stream outlives them.
 func (services WatchGuard) Permit(ctx context.Context, key, rangeEnd []byte) error {
 	svc := services()
 	err := svc.guard.PermitWatch(ctx, key, rangeEnd)
@@ -32,11 +32,14 @@ func (services WatchGuard) Permit(ctx context.Context, key, rangeEnd []byte) err
 	if err == nil {
 		err = svc.quotas.admitWatch(ctx, key)
 	}
-	if err != nil {
-		asked := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
-			CreateRequest: &pb.WatchCreateRequest{Key: key, RangeEnd: rangeEnd},
-		}}
-		svc.record(ctx, pb.Watch_Watch_FullMethodName, "", asked, nil, err)
+	asked := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
+		CreateRequest: &pb.WatchCreateRequest{Key: key, RangeEnd: rangeEnd},
+	}}
+	switch {
+	case err != nil:
+		svc.record(ctx, pb.Watch_Watch_FullMethodName, auditedClient{}, asked, nil, err)
+	case svc.audit.WantsRead(asked) && !guard.IsNode(ctx):
+		err = svc.recordStart(ctx, pb.Watch_Watch_FullMethodName, asked)
 	}
 	return err
 }

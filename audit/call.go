@@ -36,7 +36,9 @@ type Call struct {
 	Err               error
 
 	User string // empty: the client has not said which one it is
-	// Certificate and Serial are the common name and the serial number of the client's certificate.
+	// Privileged is set if the client has the root or the operator role, or needs no role.
+	Privileged bool
+	// Certificate and Serial are the name and the serial number of the client's certificate.
 	Certificate, Serial string
 	// Address is the client's. If the call came through the JSON gateway, it is that of the HTTP client.
 	Address string
@@ -45,6 +47,14 @@ type Call struct {
 // LeaseExpired is the method of a Call without a client: a lease was revoked because its time was over. Its
 // messages are those of LeaseRevoke.
 const LeaseExpired = "LeaseExpired"
+
+// NodeStart is the method of the first record of each process. It shows whether a restart has changed what is recorded.
+const NodeStart = "Node/NodeStart"
+
+// RecordStart records the start of the node, with the log's configuration.
+func (l *Log) RecordStart() {
+	l.Record(Call{Time: time.Now(), Method: NodeStart, Request: &l.cfg, Privileged: true})
+}
 
 // The methods of events on the peer port. MemberJoin is the request of a new node to join the cluster; its
 // messages are those of Door/Introduce. MemberConnect is a connection that was rejected in the TLS handshake;
@@ -101,7 +111,6 @@ var levels = map[string]Level{
 	"Admin/Memory":       Off,
 	"Admin/Plan":         Off,
 	"Admin/Settings":     Off,
-	"Admin/Audit":        Off,
 	"Admin/Overview":     Off,
 	"Admin/Ranges":       Off,
 	"Admin/Keys":         Off,
@@ -110,7 +119,6 @@ var levels = map[string]Level{
 	"Admin/Watchers":     Off,
 	"Admin/Transactions": Off,
 	"Usage/UserUsage":    Off,
-	"Admin/NodeDebug":    Off,
 
 	"Recovery/RecoveryPlan": Off,
 
@@ -133,8 +141,27 @@ func LevelOf(method string) Level {
 	return Changes
 }
 
+// inspections are the methods that change nothing, but are recorded like changes because of what they reveal.
+var inspections = map[string]bool{"Admin/Audit": true, "Admin/NodeDebug": true}
+
 // OnlyReads reports whether a call changes nothing.
-func OnlyReads(method string, req any) bool { return LevelOf(method) == Off || onlyReads(req) }
+func OnlyReads(method string, req any) bool {
+	return LevelOf(method) == Off || inspections[shortName(method)] || onlyReads(req)
+}
+
+// IsAdministrative reports whether a method's records can belong to the second series. Programs repeat compactions and
+// inspections as part of their normal work, so these would evict the rest.
+func IsAdministrative(method string) bool {
+	name := shortName(method)
+	return LevelOf(name) == Changes && name != "KV/Compact" && !inspections[name]
+}
+
+// isAdministrative reports whether a call belongs to the second series. An unknown outcome counts: otherwise a client
+// could keep a change out of that series by disconnecting early.
+func isAdministrative(c *Call, outcome string) bool {
+	mayHaveEffect := outcome == "" || outcome == Unknown
+	return c.Privileged && mayHaveEffect && IsAdministrative(c.Method)
+}
 
 // onlyReads reports whether a request changes nothing, although others of its method do.
 func onlyReads(req any) bool {
@@ -167,6 +194,12 @@ var refusals = map[string]bool{
 	status.Convert(rpctypes.ErrGRPCPermissionDenied).Message(): true,
 	status.Convert(rpctypes.ErrGRPCInvalidAuthToken).Message(): true,
 	status.Convert(rpctypes.ErrGRPCAuthOldRevision).Message():  true,
+}
+
+// IsRefusal reports whether an error says that the client was not allowed to make its call.
+func IsRefusal(err error) bool {
+	_, outcome := outcomeOf(err)
+	return outcome == Refused
 }
 
 // outcomeOf returns how a call has ended.

@@ -1,10 +1,15 @@
 // Package audit writes down which client has changed what on this node, and finds it again.
 //
-//	Record ─► ring ─► writer ─► files ─► Read, Merge
+//	Record ─► ring ─► writer ─┬─► files ─────────────────┬─► Read, Merge
+//	                          ├─► administrative files ──┘
+//	                          └─► Config.Copy
 //
-// Record makes one line of JSON from a call that has ended and puts it into the ring. The writer is a
+// Record encodes a call that has ended as one or more lines of JSON, and puts them into the ring. The writer is a
 // goroutine that takes the lines out ten times a second, and writes them together. Nothing waits for it: if
 // the ring is full, or the disk is, the record is lost, and the next line says how many were.
+//
+// Administrative records have their own room in the ring, and are written and synced at once to a second series of files.
+// So no amount of traffic can evict them.
 //
 // A line has the keys of a request and the names in it, but never a value, a password or a token:
 // subject.go lists what is taken from each request, and everything else stays out.
@@ -16,8 +21,8 @@
 //
 // # Where to start reading
 //
-//	log.go      the Log and its ring; writer.go has the writer
-//	call.go     which calls are recorded, and how they ended
+//	log.go      the Log; ring.go and writer.go have the ring and the writer
+//	call.go     which calls are recorded, and how they ended; reads.go selects reads
 //	subject.go  what a line says about a request
 //	setting.go  the same for settings
 //	line.go     the format of a line

@@ -8,17 +8,20 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
 )
 
-// The log has at most filesMax files of fileBytesMax. They are numbered in the order in which they were
-// begun.
+// The log has two series of at most filesMax files, which are numbered in the order in which they were begun. The first
+// has every record. The second, in adminDir, repeats the administrative ones, so that traffic cannot evict them.
 const (
-	filesMax     = 16
-	fileBytesMax = 16 << 20
-	fileSuffix   = ".jsonl"
+	filesMax          = 16
+	fileBytesMax      = 16 << 20
+	adminFileBytesMax = 2 << 20
+	fileSuffix        = ".jsonl"
+	adminDir          = "admin"
 )
 
-// files writes the files of a log. Only the writer's goroutine uses it, except for list and path.
+// files writes one series of files. Only the writer's goroutine uses it, except for list and path.
 type files struct {
 	fs       vfs.FS
 	dir      string
@@ -27,6 +30,7 @@ type files struct {
 	current vfs.File // nil: none is open
 	number  uint64   // of current
 	size    int64    // of current
+	linked  bool     // the directory entry of current is durable
 }
 
 // write appends whole lines, and returns how many bytes it has written. After an error, the next call opens
@@ -50,6 +54,23 @@ func (f *files) write(lines []byte) (n int, err error) {
 	n, err = f.current.WriteAt(lines, f.size)
 	f.size += int64(n)
 	return n, err
+}
+
+// sync makes the last write durable. parents are the directories that lead to this one.
+func (f *files) sync(parents ...string) error {
+	if err := f.current.Sync(); err != nil {
+		return err
+	}
+	if f.linked {
+		return nil
+	}
+	for _, dir := range append(parents, f.dir) {
+		if err := fsync.Dir(f.fs, dir); err != nil {
+			return err
+		}
+	}
+	f.linked = true
+	return nil
 }
 
 // open opens the newest file, or begins the first one.
@@ -114,7 +135,7 @@ func (f *files) begin(number uint64) error {
 func (f *files) close() {
 	if f.current != nil {
 		_ = f.current.Close() // every write has reported its own error
-		f.current = nil
+		f.current, f.linked = nil, false
 	}
 }
 

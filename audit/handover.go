@@ -6,7 +6,6 @@ import (
 	"io"
 	"io/fs"
 
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -37,7 +36,7 @@ func (l *Log) HandOver(ctx context.Context, r *pontoonpb.AuditFilesRequest) (*po
 
 // readChunk returns the bytes of a file that follow those which the heir has.
 func (l *Log) readChunk(after *pontoonpb.AuditFile) ([]byte, error) {
-	f, err := l.cfg.FS.Open(l.directoryOf(ids.NodeID(after.Origin)).path(after.Number))
+	f, err := l.cfg.FS.Open(l.directoryOf(idOf(after).series).path(after.Number))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil // it was the oldest, and is gone
 	}

@@ -21,7 +21,7 @@ const (
 	// inheritedDir has a directory for each node whose files this one has inherited. Its name is the node's ID.
 	inheritedDir = "inherited"
 	// inheritedBytesMax limits all inherited files together. One full log fits.
-	inheritedBytesMax = filesMax * fileBytesMax
+	inheritedBytesMax = filesMax * (fileBytesMax + adminFileBytesMax)
 	// fileBytesMin is the least that a file counts for, so that their number is limited too.
 	fileBytesMin = 64 << 10
 	// smallFileBytes is the size up to which a file is copied even to a full node, whose reserve can take that. Otherwise a
@@ -32,13 +32,33 @@ const (
 // Source sends a request to HandOver on another node.
 type Source func(context.Context, *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error)
 
+// series identifies one of the two series of files that a node writes.
+type series struct {
+	origin         ids.NodeID
+	administrative bool
+}
+
+// seriesOf returns both series of each node.
+func seriesOf(origins ...ids.NodeID) (all []series) {
+	for _, origin := range origins {
+		all = append(all, series{origin, false}, series{origin, true})
+	}
+	return all
+}
+
 // fileID identifies a file on every node that has it. A file only grows, so a shorter copy is a prefix of a longer one.
 type fileID struct {
-	origin ids.NodeID
+	series
 	number uint64
 }
 
-func idOf(f *pontoonpb.AuditFile) fileID { return fileID{ids.NodeID(f.Origin), f.Number} }
+func idOf(f *pontoonpb.AuditFile) fileID {
+	return fileID{series{ids.NodeID(f.Origin), f.Administrative}, f.Number}
+}
+
+func (id fileID) withSize(size int64) *pontoonpb.AuditFile {
+	return &pontoonpb.AuditFile{Origin: uint64(id.origin), Administrative: id.administrative, Number: id.number, Size: size}
+}
 
 // Inherit durably copies the files of a node that is about to be removed, so that Read still finds their records. After
 // an error, the next call continues where this one stopped.
@@ -116,23 +136,30 @@ func sizesOf(files []*pontoonpb.AuditFile) map[fileID]int64 {
 	return sizes
 }
 
-// evict deletes entries until the rest is within limit. The oldest file of the largest log goes first, so that minutes of
-// a busy node's writes do not displace years of another node's administrative changes.
+// evict deletes entries until the rest is within limit. Administrative files go last. Otherwise the oldest file of the
+// largest series goes first, so that minutes of a busy node's writes do not displace years of another node's records.
 func evict(sizes map[fileID]int64, limit int64) {
 	var total int64
-	bytesOf := map[ids.NodeID]int64{}
+	bytesOf := map[series]int64{}
 	for id, size := range sizes {
 		total += max(size, fileBytesMin)
-		bytesOf[id.origin] += max(size, fileBytesMin)
+		bytesOf[id.series] += max(size, fileBytesMin)
 	}
 	for total > limit {
 		victim := slices.MinFunc(slices.Collect(maps.Keys(sizes)), func(a, b fileID) int {
-			largerLog := cmp.Compare(bytesOf[b.origin], bytesOf[a.origin])
-			return cmp.Or(largerLog, cmp.Compare(a.origin, b.origin), cmp.Compare(a.number, b.number))
+			switch {
+			case a.administrative == b.administrative:
+				largerSeries := cmp.Compare(bytesOf[b.series], bytesOf[a.series])
+				return cmp.Or(largerSeries, cmp.Compare(a.origin, b.origin), cmp.Compare(a.number, b.number))
+			case a.administrative:
+				return 1
+			default:
+				return -1
+			}
 		})
 		freed := max(sizes[victim], fileBytesMin)
 		total -= freed
-		bytesOf[victim.origin] -= freed
+		bytesOf[victim.series] -= freed
 		delete(sizes, victim)
 	}
 }
@@ -143,7 +170,7 @@ func (l *Log) extendCopy(ctx context.Context, from Source, id fileID, have, want
 	if want > smallFileBytes && l.cfg.Spare() < missing+min(missing, spareMin) {
 		return errNoSpace
 	}
-	dir := l.directoryOf(id.origin)
+	dir := l.directoryOf(id.series)
 	if err := l.cfg.FS.MkdirAll(dir.dir, 0o700); err != nil {
 		return err
 	}
@@ -153,8 +180,7 @@ func (l *Log) extendCopy(ctx context.Context, from Source, id fileID, have, want
 	}
 	defer f.Close()
 	for have < want {
-		after := &pontoonpb.AuditFile{Origin: uint64(id.origin), Number: id.number, Size: have}
-		chunk, err := from(ctx, &pontoonpb.AuditFilesRequest{After: after})
+		chunk, err := from(ctx, &pontoonpb.AuditFilesRequest{After: id.withSize(have)})
 		if err != nil {
 			return err
 		}
@@ -179,17 +205,18 @@ func (l *Log) syncCopies(files []*pontoonpb.AuditFile, kept map[fileID]int64) er
 		if kept[id] == 0 {
 			continue
 		}
-		dir := l.directoryOf(id.origin)
+		dir := l.directoryOf(id.series)
 		if err := syncFile(disk, dir.path(id.number)); err != nil {
 			return err
 		}
-		dirs = append(dirs, dir.dir)
+		dirs = append(dirs, dir.dir, disk.PathDir(dir.dir))
 	}
 	if len(dirs) == 0 {
 		return nil
 	}
-	parents := []string{disk.PathJoin(l.cfg.Dir, inheritedDir), l.cfg.Dir, disk.PathDir(l.cfg.Dir)}
-	for _, dir := range append(slices.Compact(dirs), parents...) {
+	dirs = append(dirs, l.cfg.Dir, disk.PathDir(l.cfg.Dir), disk.PathJoin(l.cfg.Dir, inheritedDir))
+	slices.Sort(dirs)
+	for _, dir := range slices.Compact(dirs) {
 		if err := fsync.Dir(disk, dir); err != nil {
 			return err
 		}
@@ -205,24 +232,32 @@ func syncFile(disk vfs.FS, path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// removeCopy deletes an inherited file, and its directory if that was the last one.
+// removeCopy deletes an inherited file, and the directories that this leaves empty.
 func (l *Log) removeCopy(id fileID) error {
-	dir := l.directoryOf(id.origin)
-	if err := l.cfg.FS.Remove(dir.path(id.number)); err != nil {
+	disk, dir := l.cfg.FS, l.directoryOf(id.series)
+	if err := disk.Remove(dir.path(id.number)); err != nil {
 		return err
 	}
-	left, err := l.cfg.FS.List(dir.dir)
-	if err != nil || len(left) > 0 {
-		return err
+	for path := dir.dir; disk.PathBase(path) != inheritedDir; path = disk.PathDir(path) {
+		left, err := disk.List(path)
+		if err != nil || len(left) > 0 {
+			return err
+		}
+		if err := disk.Remove(path); err != nil {
+			return err
+		}
 	}
-	return l.cfg.FS.Remove(dir.dir)
+	return nil
 }
 
-// directoryOf returns where this node keeps the files that a node has written.
-func (l *Log) directoryOf(origin ids.NodeID) *files {
+// directoryOf returns where this node keeps a series.
+func (l *Log) directoryOf(s series) *files {
 	dir := l.cfg.Dir
-	if origin != l.cfg.ID {
-		dir = l.cfg.FS.PathJoin(dir, inheritedDir, strconv.FormatUint(uint64(origin), 16))
+	if s.origin != l.cfg.ID {
+		dir = l.cfg.FS.PathJoin(dir, inheritedDir, strconv.FormatUint(uint64(s.origin), 16))
+	}
+	if s.administrative {
+		dir = l.cfg.FS.PathJoin(dir, adminDir)
 	}
 	return &files{fs: l.cfg.FS, dir: dir}
 }
@@ -242,13 +277,18 @@ func (l *Log) origins() (origins []ids.NodeID, err error) {
 	return origins, err
 }
 
-func (l *Log) inheritedFiles() (all []*pontoonpb.AuditFile, err error) {
+func (l *Log) inheritedFiles() ([]*pontoonpb.AuditFile, error) {
 	origins, err := l.origins()
 	if err != nil {
 		return nil, err
 	}
-	for _, origin := range origins {
-		files, err := l.filesOf(origin)
+	return l.filesOf(origins...)
+}
+
+// filesOf lists what this node has of the files of some nodes.
+func (l *Log) filesOf(origins ...ids.NodeID) (all []*pontoonpb.AuditFile, err error) {
+	for _, s := range seriesOf(origins...) {
+		files, err := l.filesIn(s)
 		if err != nil {
 			return nil, err
 		}
@@ -257,9 +297,9 @@ func (l *Log) inheritedFiles() (all []*pontoonpb.AuditFile, err error) {
 	return all, nil
 }
 
-// filesOf lists what this node has of a node's files, the oldest first.
-func (l *Log) filesOf(origin ids.NodeID) (files []*pontoonpb.AuditFile, err error) {
-	dir := l.directoryOf(origin)
+// filesIn lists what this node has of a series, the oldest file first.
+func (l *Log) filesIn(s series) (files []*pontoonpb.AuditFile, err error) {
+	dir := l.directoryOf(s)
 	numbers, err := dir.list()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -275,7 +315,7 @@ func (l *Log) filesOf(origin ids.NodeID) (files []*pontoonpb.AuditFile, err erro
 		if err != nil {
 			return nil, err
 		}
-		files = append(files, &pontoonpb.AuditFile{Origin: uint64(origin), Number: number, Size: info.Size()})
+		files = append(files, fileID{s, number}.withSize(info.Size()))
 	}
 	return files, nil
 }

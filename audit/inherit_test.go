@@ -84,7 +84,7 @@ func inheritRandomly(t *testing.T, rng *rand.Rand) {
 		if cancelled := rng.IntN(3) > 0; err == nil && !cancelled {
 			crashed := startLog(t, heir.cfg.ID, heir.fs.(*vfs.MemFS).CrashClone(vfs.CrashCloneCfg{}))
 			durable := mergedLines(t, all, crashed)
-			own, _ := leaving.searchLog(t.Context(), all, leaving.cfg.ID)
+			own, _ := leaving.searchSeries(t.Context(), all, series{origin: leaving.cfg.ID})
 			for _, line := range own.found {
 				if !slices.Contains(durable, string(line)) {
 					t.Fatalf("a power failure of the heir loses %s", line)
@@ -158,14 +158,18 @@ func TestInheritReportsDroppedFiles(t *testing.T) {
 }
 
 func TestEvict(t *testing.T) {
-	const quiet, busy = 1, 2
+	quiet, busy, admin := series{1, false}, series{2, false}, series{2, true}
 	sizes := map[fileID]int64{{quiet, 1}: 100, {busy, 7}: fileBytesMax, {busy, 8}: fileBytesMax, {busy, 9}: fileBytesMax}
 	evict(sizes, 3*fileBytesMax)
 	want := map[fileID]int64{{quiet, 1}: 100, {busy, 8}: fileBytesMax, {busy, 9}: fileBytesMax}
 	if !maps.Equal(sizes, want) {
 		t.Errorf("got %v, want %v", sizes, want)
 	}
-	small := map[fileID]int64{{1, 1}: 1, {2, 1}: 1, {3, 1}: 1}
+	mixed := map[fileID]int64{{quiet, 1}: 100, {admin, 1}: adminFileBytesMax}
+	if evict(mixed, adminFileBytesMax); mixed[fileID{admin, 1}] == 0 {
+		t.Errorf("the administrative file was evicted first, and %v remains", mixed)
+	}
+	small := map[fileID]int64{{quiet, 1}: 1, {busy, 1}: 1, {admin, 1}: 1}
 	if evict(small, 2*fileBytesMin); len(small) != 2 {
 		t.Errorf("%d small files remain, want 2", len(small))
 	}

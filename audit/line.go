@@ -17,17 +17,26 @@ type Record struct {
 	Node string    `json:"node"` // the one that served it
 
 	User        string `json:"user,omitempty"`
-	Certificate string `json:"certificate,omitempty"` // the client's: common name
+	Certificate string `json:"certificate,omitempty"` // the name in the client's certificate
 	Serial      string `json:"serial,omitempty"`      // of the certificate
 	Address     string `json:"address,omitempty"`     // the client's
 
 	Method   string            `json:"method,omitempty"` // KV/Put
 	Keys     []Key             `json:"keys,omitempty"`
-	MoreKeys int               `json:"moreKeys,omitempty"` // how many the request has besides
+	MoreKeys int               `json:"moreKeys,omitempty"` // omitted keys of a refused call
 	Request  map[string]string `json:"request,omitempty"`  // what else it names
 	Revision int64             `json:"revision,omitempty"` // of the response's header
-	Code     string            `json:"code,omitempty"`     // gRPC's
-	Outcome  string            `json:"outcome,omitempty"`  // empty: the call succeeded
+	// Succeeded says whether the compares of a Txn were true. It is nil unless the Txn has a response.
+	Succeeded *bool  `json:"succeeded,omitempty"`
+	Code      string `json:"code,omitempty"`    // gRPC's
+	Outcome   string `json:"outcome,omitempty"` // empty: the call succeeded
+
+	// Part numbers the lines of a record whose keys do not fit on one, from 1. Each repeats all other fields, and each but
+	// the last is Continued.
+	Part      int  `json:"part,omitempty"`
+	Continued bool `json:"continued,omitempty"`
+	// Seq numbers the lines of a process, from 1. Releases before 0.9.0 did not write it.
+	Seq int64 `json:"seq,omitempty"`
 
 	// Refusals counts the calls that were refused within a second and have no line: those of User, or of
 	// Address. Such a line has no method.
@@ -42,34 +51,87 @@ type Key struct {
 	End string `json:"end,omitempty"`
 	// Bytes is the length of the longer one of both, if they were cut.
 	Bytes int `json:"bytes,omitempty"`
+	// Op is what the call does with the key. It is empty if the call only names it, as a permission does.
+	Op string `json:"op,omitempty"`
 }
 
-// appendLine appends the line about a call. It does by hand what encoding/json would do with a Record,
-// which takes ten times as long.
-func (l *Log) appendLine(b []byte, c *Call, code codes.Code, outcome string) []byte {
+// The operations on keys.
+const (
+	OpPut     = "put"
+	OpDelete  = "delete"
+	OpGet     = "get" // also for prev_kv
+	OpCompare = "compare"
+	OpWatch   = "watch"
+	OpList    = "list" // only the names of the keys were read
+)
+
+const (
+	// lineEnd ends each line. The writer inserts its own fields before it.
+	lineEnd = "}\n"
+	// lineLimit is the size above which a record continues on another line. Container runtimes split longer lines.
+	lineLimit = 16 << 10
+	// lineReserve is room for the fields that number a line, and those of the writer.
+	lineReserve = 128
+)
+
+// encoder has the buffers in which a record is put together.
+type encoder struct {
+	subject
+	head, tail []byte // the fields before and after the keys, which every line of the record has
+	out        []byte
+}
+
+// encode returns the lines of a call, which are valid until e is used again. It does by hand what encoding/json would do
+// with a Record, which takes ten times as long.
+func (l *Log) encode(e *encoder, c *Call, code codes.Code, outcome string) []byte {
+	e.describe(c.Request, c.Response)
+	defer e.reset()
+	e.head = l.appendHead(e.head[:0], c)
+	e.tail = e.appendFacts(e.tail[:0])
+	e.tail = appendResult(e.tail, c.Response, code, outcome)
+
+	b, keys := e.out[:0], e.keys
+	room := lineLimit - lineReserve - len(e.head) - len(e.tail)
+	for part, more := 1, true; more; part++ {
+		b = append(b, e.head...)
+		b, keys = appendKeys(b, keys, room)
+		if outcome == Refused { // a client without any permission must not be able to fill the log faster
+			b = appendNumber(b, "moreKeys", len(keys))
+			keys = nil
+		}
+		more = len(keys) > 0
+		b = append(b, e.tail...)
+		if more || part > 1 {
+			b = appendNumber(b, "part", part)
+		}
+		if more {
+			b = append(b, `,"continued":true`...)
+		}
+		b = append(b, lineEnd...)
+	}
+	e.out = b
+	return b
+}
+
+func (l *Log) appendHead(b []byte, c *Call) []byte {
 	b = l.appendTime(b, c.Time)
 	b = append(b, l.node...)
 	b = appendField(b, "user", c.User)
 	b = appendField(b, "certificate", c.Certificate)
 	b = appendField(b, "serial", c.Serial)
 	b = appendField(b, "address", c.Address)
-	b = appendField(b, "method", shortName(c.Method))
-	var s subject
-	s.describe(c.Request, c.Response)
-	b = s.appendTo(b)
-	if r := revisionOf(c.Response); r > 0 {
-		b = append(b, `,"revision":`...)
-		b = strconv.AppendInt(b, r, 10)
-	}
-	b = append(b, `,"code":"`...)
-	b = append(b, code.String()...)
-	b = append(b, '"')
-	b = appendField(b, "outcome", outcome)
-	return append(b, lineEnd...)
+	return appendField(b, "method", shortName(c.Method))
 }
 
-// lineEnd ends each line. The writer puts the number of lost records before it.
-const lineEnd = "}\n"
+func appendResult(b []byte, resp any, code codes.Code, outcome string) []byte {
+	b = appendNumber(b, "revision", revisionOf(resp))
+	if txn, _ := resp.(*pb.TxnResponse); txn != nil {
+		b = append(b, `,"succeeded":`...)
+		b = strconv.AppendBool(b, txn.Succeeded)
+	}
+	b = appendField(b, "code", code.String())
+	return appendField(b, "outcome", outcome)
+}
 
 // second is the beginning of the lines of a second. Without it, the time would take a quarter of the work.
 type second struct {
@@ -91,26 +153,41 @@ func (l *Log) appendTime(b []byte, t time.Time) []byte {
 	return append(b, `Z"`...)
 }
 
-func (s *subject) appendTo(b []byte) []byte {
-	for i, k := range s.keys[:s.n] {
-		if i == 0 {
-			b = append(b, `,"keys":[`...)
-		} else {
-			b = append(b, ',')
-		}
-		b = append(b, `{"key":`...)
-		b = appendText(b, k.key)
-		if len(k.end) > 0 {
-			b = append(b, `,"end":`...)
-			b = appendText(b, k.end)
-		}
-		b = appendNumber(b, "bytes", cutFrom(k))
-		b = append(b, '}')
+// appendKeys appends as many keys as fit in room bytes, but at least one. It returns the others.
+func appendKeys(b []byte, keys []span, room int) (_ []byte, rest []span) {
+	if len(keys) == 0 {
+		return b, nil
 	}
-	if s.n > 0 {
-		b = append(b, ']')
+	limit := len(b) + room
+	b = append(b, `,"keys":[`...)
+	b = appendKey(b, &keys[0])
+	for rest = keys[1:]; len(rest) > 0; rest = rest[1:] {
+		longer := appendKey(append(b, ','), &rest[0])
+		if len(longer) > limit {
+			break
+		}
+		b = longer
 	}
-	b = appendNumber(b, "moreKeys", s.more)
+	return append(b, ']'), rest
+}
+
+func appendKey(b []byte, k *span) []byte {
+	b = append(b, `{"key":`...)
+	b = appendText(b, k.key)
+	if len(k.end) > 0 {
+		b = append(b, `,"end":`...)
+		b = appendText(b, k.end)
+	}
+	b = appendNumber(b, "bytes", cutFrom(k))
+	if k.op != "" {
+		b = append(b, `,"op":"`...)
+		b = append(b, k.op...)
+		b = append(b, '"')
+	}
+	return append(b, '}')
+}
+
+func (s *subject) appendFacts(b []byte) []byte {
 	for i := 0; i < len(s.facts); i += 2 {
 		if i == 0 {
 			b = append(b, `,"request":{"`...)
@@ -128,7 +205,7 @@ func (s *subject) appendTo(b []byte) []byte {
 }
 
 // cutFrom returns how long a key was before it was cut, or 0.
-func cutFrom(k span) int {
+func cutFrom(k *span) int {
 	if n := max(len(k.key), len(k.end)); n > textMax {
 		return n
 	}
@@ -146,9 +223,9 @@ func appendField(b []byte, name, text string) []byte {
 	return appendText(b, text)
 }
 
-// appendNumber appends a field with a number, unless that is 0.
+// appendNumber appends a field with a number, if that is positive.
 func appendNumber[T int | int64](b []byte, name string, n T) []byte {
-	if n == 0 {
+	if n <= 0 {
 		return b
 	}
 	b = append(b, `,"`...)
@@ -171,7 +248,15 @@ func appendText[T string | []byte](b []byte, s T) []byte {
 }
 
 // plain reports whether a line has a character as it is.
-func plain(c byte) bool { return c >= ' ' && c <= '~' && c != '"' && c != '\\' }
+func plain(c byte) bool { return plainBytes[c] }
+
+// plainBytes is a table, because every byte of every key is tested.
+var plainBytes = func() (table [256]bool) {
+	for c := ' '; c <= '~'; c++ {
+		table[c] = c != '"' && c != '\\'
+	}
+	return table
+}()
 
 // appendEscaped is the rest of appendText for a text that is not plain ASCII.
 func appendEscaped(b []byte, s string) []byte {

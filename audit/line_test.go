@@ -45,7 +45,7 @@ func nested(ops ...*pb.RequestOp) *pb.RequestOp {
 func TestLines(t *testing.T) {
 	l := newLog(Config{Level: Off, FS: vfs.NewMem(), Node: "n1"})
 	at := time.Date(2026, 3, 1, 8, 30, 0, 120_003_999, time.FixedZone("", 3600))
-	long := strings.Repeat("x", 60) + "äöü"
+	long := strings.Repeat("x", textMax-4) + "äöü"
 	var b strings.Builder
 	for _, c := range []Call{
 		{Method: "/etcdserverpb.KV/Put", Request: &pb.PutRequest{Key: []byte("/a"), Value: []byte("v")},
@@ -58,6 +58,14 @@ func TestLines(t *testing.T) {
 			Success: []*pb.RequestOp{getOp("r"), putOp("a"), nested(putOp("b"), putOp("a"), getOp("e"))},
 			Failure: []*pb.RequestOp{getOp("a")},
 		}, Err: context.Canceled},
+		{Method: "/etcdserverpb.KV/Txn", Request: &pb.TxnRequest{
+			Compare: []*pb.Compare{{Key: []byte("c")}},
+			Success: []*pb.RequestOp{putOp("not written")},
+			Failure: []*pb.RequestOp{getOp("a")},
+		}, Response: &pb.TxnResponse{Header: header(8)}},
+		{Method: "/etcdserverpb.KV/Put", Request: &pb.PutRequest{Key: []byte("/a"), PrevKv: true}},
+		{Method: "/pontoonpb.Admin/SnapshotSave", Request: &pontoonpb.SnapshotSaveRequest{Prefix: []byte("/a/")}},
+		{Method: NodeStart, Request: &Config{Level: Changes, Reads: []string{"/a/", "/b/"}}},
 		{Method: "/v3lockpb.Lock/Lock", Request: &pontoonpb.LockRequest{Name: []byte("l")},
 			Response: &pontoonpb.LockResponse{
 				Key: []byte("l/1f"), Header: &pontoonpb.EtcdHeader{Revision: 9},
@@ -86,8 +94,8 @@ func TestLines(t *testing.T) {
 	} {
 		c.Time = at
 		code, outcome := outcomeOf(c.Err)
-		line := l.appendLine(nil, &c, code, outcome)
-		b.Write(line)
+		line := l.encode(new(encoder), &c, code, outcome)
+		b.WriteString(strings.ReplaceAll(string(line), long[:textMax-4], "x…x"))
 		var r Record // what a program reads
 		if err := json.Unmarshal(line, &r); err != nil {
 			t.Errorf("%s: %v", line, err)
@@ -111,6 +119,51 @@ func sameJSON(t *testing.T, a, b []byte) bool {
 		return false
 	}
 	return reflect.DeepEqual(x, y)
+}
+
+// TestContinuedRecords: a record has all keys, on lines that stand for themselves. A denied call gets one line.
+func TestContinuedRecords(t *testing.T) {
+	run(t, Config{Level: Writes}, func(w *world) {
+		txn := &pb.TxnRequest{}
+		var want []string
+		for i := range 128 {
+			want = append(want, fmt.Sprint(i, strings.Repeat("k\xff", 2*i)))
+			txn.Success = append(txn.Success, putOp(want[i]))
+		}
+		call := Call{Time: time.Now(), Method: pb.KV_Txn_FullMethodName, User: "alice", Request: txn}
+		call.Response = &pb.TxnResponse{Header: header(5), Succeeded: true}
+		w.Record(call)
+		text := w.text()
+		for line := range strings.Lines(text) {
+			if len(line) > lineLimit {
+				t.Errorf("a line has %d bytes", len(line))
+			}
+		}
+		var got []string
+		parts := records(t, text)
+		for i, r := range parts {
+			numbered := r.Part == i+1 && r.Seq == int64(i+1) && r.Continued == (i < len(parts)-1)
+			if !numbered || r.User != "alice" || r.Revision != 5 || !*r.Succeeded {
+				t.Errorf("line %d is %+v", i, r)
+			}
+			for _, k := range r.Keys {
+				got = append(got, Unescape(k.Key))
+			}
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("got %d keys, want %d", len(got), len(want))
+		}
+		if found := w.ask(between(want[127], "")).Lines; len(found) != 1 {
+			t.Errorf("a search for the last key finds %d lines", len(found))
+		}
+
+		call.Response, call.Err = nil, rpctypes.ErrGRPCPermissionDenied
+		w.Record(call)
+		denied := records(t, w.text())[len(parts):]
+		if len(denied) != 1 || denied[0].Continued || len(denied[0].Keys)+denied[0].MoreKeys != len(want) {
+			t.Errorf("a denied call has left %d lines", len(denied))
+		}
+	})
 }
 
 // planter fills every text in messages with a secret of its own.
@@ -181,8 +234,8 @@ func (p *planter) fillField(m protoreflect.Message, f protoreflect.FieldDescript
 	}
 }
 
-// parts returns a message, and for each element of its lists a message that has nothing else: a line has
-// only the first keys of a transaction.
+// parts returns a message, and for each element of its lists a message that has nothing else: a record has
+// only one branch of a transaction.
 func parts(m protoreflect.Message) []proto.Message {
 	all := []proto.Message{m.Interface()}
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {

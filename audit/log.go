@@ -1,40 +1,39 @@
 package audit
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/observe/loglines/logqueue"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
 
-const (
-	// ringSize is how many records may wait for the writer. At 100,000 a second the ring bridges 650 ms in
-	// which the disk does not answer. A record takes about 300 bytes there, which makes 20 MiB. If each had
-	// four long keys without a printable byte, it would be ten times as much.
-	ringSize = 65536
-	// gatherTime is how long the writer lets records come in before it writes them together. A process that
-	// is killed loses those of this time.
-	gatherTime = 100 * time.Millisecond
-	// lineBytes is enough for most lines.
-	lineBytes = 256
-)
+// gatherTime is how long the writer lets records come in before it writes them together. A process that is killed loses
+// those of this time. Administrative records do not wait.
+const gatherTime = 100 * time.Millisecond
 
 // Config configures a Log.
 type Config struct {
 	Level Level
-	FS    vfs.FS
-	Dir   string // for the files; made with the first record
-	Node  string // the node's name
-	ID    ids.NodeID
+	// Reads are the key prefixes whose reads are recorded, at any level but Off.
+	Reads []string
+	// Copy gets every line as well, unless it is nil. It may block: then it misses lines.
+	Copy io.Writer
+	FS   vfs.FS
+	Dir  string // for the files; made with the first record
+	Node string // the node's name
+	ID   ids.NodeID
 	// Spare returns how many bytes may be written to the disk before the node counts as full. The log stops
 	// before that, because the node's data need the space more.
 	Spare      func() int64
@@ -44,20 +43,25 @@ type Config struct {
 
 // Log is the audit log of one node.
 type Log struct {
-	cfg   Config
-	node  string             // the field with the node's name, as in each line
-	lines sync.Pool          // of *entry
-	ring  chan *entry        // records on their way to the writer
-	asked chan chan struct{} // has the writer write at once; it closes the channel that it got
-	read  chan struct{}      // a token for the query that reads the files
-	files files
-	seal  seal
+	cfg        Config
+	node       string             // the field with the node's name, as in each line
+	reads      []ids.Span         // of Config.Reads
+	encoders   sync.Pool          // of *encoder
+	ring       *ring              // records on their way to the writer
+	asked      chan chan struct{} // has the writer write at once; it closes the channel that it got
+	read       chan struct{}      // a token for the query that reads the files
+	files      files              // all records
+	adminFiles files              // the administrative ones again
+	copy       *logqueue.Output   // nil: there is no Config.Copy
+	seal       seal
 
 	inheriting chan struct{} // a token for the call of Inherit that is running
 
-	second atomic.Pointer[second] // of the newest lines
-	lost   atomic.Int64           // records that no line has counted yet
-	failed atomic.Pointer[error]  // see Err
+	second      atomic.Pointer[second] // of the newest lines
+	seq         atomic.Int64           // the number of the last line
+	lost        atomic.Int64           // records that no line has counted yet
+	failed      atomic.Pointer[error]  // see Err
+	adminFailed atomic.Pointer[error]  // the same for adminFiles
 
 	lostTotal prometheus.Counter
 	cancel    context.CancelFunc
@@ -70,14 +74,18 @@ func (l *Log) Err() error {
 	if err := l.failed.Load(); err != nil && !errors.Is(*err, errNoSpace) {
 		return *err
 	}
+	if err := l.adminFailed.Load(); err != nil {
+		return *err
+	}
 	return nil
 }
 
-// entry is a record on its way to the writer.
-type entry struct {
-	line    []byte
-	refused bool
-	by      caller
+// CopyErr returns why lines do not reach Config.Copy, or nil.
+func (l *Log) CopyErr() error {
+	if l.copy == nil {
+		return nil
+	}
+	return l.copy.Err()
 }
 
 // New starts the log. It touches no file before the first record.
@@ -85,15 +93,20 @@ func New(cfg Config) *Log {
 	cfg.Level = cmp.Or(cfg.Level, Changes)
 	l := &Log{
 		cfg: cfg, node: string(appendField(nil, "node", cfg.Node)),
-		lines: sync.Pool{New: func() any { return &entry{line: make([]byte, 0, lineBytes)} }},
-		ring:  make(chan *entry, ringSize),
-		asked: make(chan chan struct{}), read: make(chan struct{}, 1),
+		reads:    prefixSpans(cfg.Reads),
+		encoders: sync.Pool{New: func() any { return new(encoder) }},
+		ring:     newRing(),
+		asked:    make(chan chan struct{}), read: make(chan struct{}, 1),
 		inheriting: make(chan struct{}, 1),
 		files:      files{fs: cfg.FS, dir: cfg.Dir, bytesMax: fileBytesMax},
+		adminFiles: files{fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, adminDir), bytesMax: adminFileBytesMax},
 		lostTotal: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: "pontoon", Subsystem: "audit", Name: "lost_total",
 			Help: "Audit records dropped because the disk was full or too slow.",
 		}),
+	}
+	if cfg.Copy != nil {
+		l.copy = logqueue.NewOutput(cfg.Copy, nil) // a gap shows in the numbers of the lines
 	}
 	cfg.Registerer.MustRegister(l.lostTotal)
 	var ctx context.Context
@@ -113,6 +126,9 @@ func New(cfg Config) *Log {
 func (l *Log) Close() error {
 	l.cancel()
 	l.wg.Wait()
+	if l.copy != nil {
+		_ = l.copy.Sync() // a blocked reader must not fail the shutdown; the files have the lines
+	}
 	return nil
 }
 
@@ -122,22 +138,18 @@ func (l *Log) Record(c Call) {
 		return
 	}
 	code, outcome := outcomeOf(c.Err)
-	refused := outcome == Refused
-	e := l.lines.Get().(*entry)
-	e.line = l.appendLine(e.line[:0], &c, code, outcome)
-	e.refused, e.by = refused, caller{}
-	if refused {
-		e.by = callerOf(&c)
-		// Refused clients may repeat their calls as fast as they can. They must not displace other records.
-		if len(l.ring) > ringSize/2 {
-			l.lose(e)
-			return
-		}
+	var e entry
+	switch {
+	case outcome == Refused:
+		e.class, e.by = refusal, callerOf(&c)
+	case isAdministrative(&c, outcome):
+		e.class = administrative
 	}
-	select {
-	case l.ring <- e:
-	default:
-		l.lose(e)
+	enc := l.encoders.Get().(*encoder)
+	e.lines = bytes.Clone(l.encode(enc, &c, code, outcome))
+	l.encoders.Put(enc)
+	if !l.ring.push(e) {
+		l.lose()
 	}
 }
 
@@ -146,24 +158,21 @@ func (l *Log) Wants(c *Call) bool {
 	if l.cfg.Level == Off {
 		return false
 	}
-	if c.Err != nil {
-		if _, outcome := outcomeOf(c.Err); outcome == Refused {
-			return true
-		}
+	if IsRefusal(c.Err) {
+		return true
 	}
 	switch LevelOf(c.Method) {
 	case Off:
-		return false
+		return l.WantsRead(c.Request) && l.showsAuditedKeys(c.Response)
 	case Writes:
-		return l.cfg.Level == Writes
+		return l.cfg.Level == Writes || l.WantsRead(c.Request)
 	}
 	return !onlyReads(c.Request)
 }
 
-func (l *Log) lose(e *entry) {
+func (l *Log) lose() {
 	l.lost.Add(1)
 	l.lostTotal.Inc()
-	l.lines.Put(e)
 }
 
 // caller is a client whose calls are refused: a user, or an address if the client has not said which user

@@ -68,6 +68,14 @@ func (w *world) put(key string) {
 	})
 }
 
+// grant records that root has granted its role to a user.
+func (w *world) grant(user string) {
+	w.Record(Call{
+		Time: time.Now(), Method: pb.Auth_UserGrantRole_FullMethodName, User: "root", Privileged: true,
+		Request: &pb.AuthUserGrantRoleRequest{User: user, Role: "root"},
+	})
+}
+
 // refuse records a refused read of a user.
 func (w *world) refuse(user string) {
 	w.Record(Call{
@@ -165,7 +173,7 @@ func TestRotation(t *testing.T) {
 		}
 		for _, number := range numbers {
 			st, err := w.fs.Stat(w.files.path(number))
-			if err != nil || st.Size() > w.files.bytesMax || st.Size() < 500 {
+			if err != nil || st.Size() > w.files.bytesMax || st.Size() < 500 && number != w.files.number {
 				t.Errorf("file %d: %v, %v", number, st, err)
 			}
 		}
@@ -249,28 +257,31 @@ func TestSlowDisk(t *testing.T) {
 		stuck = make(chan struct{}) // one of this bubble
 		w.put("first")
 		time.Sleep(2 * gatherTime)
-		const beyond = 7
-		begun := time.Now()
-		for range ringSize/2 + 1 {
-			w.put("k")
+		key := strings.Repeat("k", textMax)
+		puts, begun := 0, time.Now()
+		for ; w.ring.bytes <= ringBytes/2; puts++ {
+			w.put(key)
 		}
 		w.refuse("u") // of the refused there are too many to be important
-		for range ringSize/2 - 1 + beyond {
-			w.put("k")
+		const beyond = 7
+		for ; w.lost.Load() < 1+beyond; puts++ {
+			w.put(key)
 		}
+		if w.ring.bytes > ringBytes {
+			t.Errorf("the ring has %d bytes", w.ring.bytes)
+		}
+		w.grant("mallory")
 		if took := time.Since(begun); took != 0 {
 			t.Errorf("Record has waited %v", took)
 		}
 		close(stuck)
-		time.Sleep(2 * gatherTime)
-		w.put("last")
-		rs := records(t, w.text())
-		lost := int64(0)
-		for _, r := range rs {
-			lost += r.Lost
+		text := w.text()
+		wantLines := 1 + puts - beyond + 1
+		if got := strings.Count(text, "\n"); got != wantLines || !strings.Contains(text, fmt.Sprintf(`"lost":%d}`, 1+beyond)) {
+			t.Errorf("got %d lines, want %d and a count of the lost ones", got, wantLines)
 		}
-		if len(rs) != ringSize+2 || lost != beyond+1 {
-			t.Errorf("%d lines and %d lost, want %d and %d", len(rs), lost, ringSize+2, beyond+1)
+		if !strings.Contains(text, "mallory") || strings.Contains(text, Refused) {
+			t.Error("a full ring must take an administrative record, and a half-full one no refusal")
 		}
 	})
 }
@@ -280,7 +291,7 @@ func TestLostAtTheEnd(t *testing.T) {
 	run(t, Config{Level: Writes}, func(w *world) {
 		w.put("k")
 		_ = w.text()
-		w.lose(new(entry))
+		w.lose()
 		_ = w.Close()
 		if rs := records(t, w.text()); len(rs) != 2 || rs[1].Lost != 1 || rs[1].Method != "" {
 			t.Errorf("the log is %+v", rs)
@@ -357,4 +368,49 @@ func TestLevels(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestCopy: the copy has the lines of the files. If its reader blocks, the files continue, and the numbers show the gap.
+func TestCopy(t *testing.T) {
+	out := &gatedWriter{}
+	run(t, Config{Level: Writes, Copy: out}, func(w *world) {
+		w.put("a")
+		w.grant("alice")
+		text := w.text()
+		synctest.Wait()
+		if text != out.text.String() {
+			t.Errorf("the copy has %q, want %q", out.text.String(), text)
+		}
+		out.gate = make(chan struct{})
+		const rounds, perRound = 30, 200 // more than the queue takes
+		for range rounds {
+			for range perRound {
+				w.put(strings.Repeat("k", textMax))
+			}
+			time.Sleep(2 * gatherTime)
+		}
+		const total = 2 + rounds*perRound
+		if got := strings.Count(w.text(), "\n"); got != total || w.CopyErr() == nil || w.Err() != nil {
+			t.Errorf("with a blocked copy, the files have %d of %d lines; errors %v and %v", got, total, w.CopyErr(), w.Err())
+		}
+		close(out.gate)
+		synctest.Wait()
+		copied := records(t, out.text.String())
+		if last := copied[len(copied)-1].Seq; last != total || len(copied) >= total || w.CopyErr() != nil {
+			t.Errorf("the copy has %d lines, up to number %d; error %v", len(copied), last, w.CopyErr())
+		}
+	})
+}
+
+// gatedWriter blocks while it has an open gate channel.
+type gatedWriter struct {
+	gate chan struct{}
+	text strings.Builder
+}
+
+func (g *gatedWriter) Write(p []byte) (int, error) {
+	if g.gate != nil {
+		<-g.gate
+	}
+	return g.text.Write(p)
 }

@@ -14,7 +14,7 @@ import (
 // methods returns the methods that a line can have, sorted. Reads are among them, because a denied call is
 // always recorded.
 func methods() []string {
-	all := append(slices.Collect(maps.Keys(levels)), MemberJoin, MemberConnect)
+	all := append(slices.Collect(maps.Keys(levels)), MemberJoin, MemberConnect, NodeStart)
 	for _, d := range []*grpc.ServiceDesc{
 		&pb.KV_ServiceDesc, &pb.Watch_ServiceDesc, &pb.Lease_ServiceDesc, &pb.Cluster_ServiceDesc,
 		&pb.Maintenance_ServiceDesc, &pb.Auth_ServiceDesc, &pontoonpb.Admin_ServiceDesc, &pontoonpb.Recovery_ServiceDesc,

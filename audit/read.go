@@ -24,7 +24,9 @@ const (
 	linesDefault   = 1000
 	answerBytesMax = 8 << 20
 	// lineBytesMax is more than any line has.
-	lineBytesMax = 64 << 10
+	lineBytesMax = 256 << 10
+	// oldTextMax is the textMax of releases before 0.9.0, whose lines have no Seq.
+	oldTextMax = 64
 	// writeTimeout is how long a query waits until the records in the ring are in the files.
 	writeTimeout = time.Second
 )
@@ -40,28 +42,25 @@ func (l *Log) Read(ctx context.Context, r *pontoonpb.AuditRequest) (*pontoonpb.A
 		return nil, ctx.Err()
 	}
 	l.writeNow(ctx)
-	all, err := l.searchLog(ctx, r, l.cfg.ID)
-	if err != nil {
-		return nil, err
-	}
 	origins, err := l.origins()
 	if err != nil {
 		return nil, err
 	}
-	for _, origin := range origins {
-		inherited, err := l.searchLog(ctx, r, origin)
+	all := newQuery(r)
+	for _, s := range seriesOf(append(origins, l.cfg.ID)...) {
+		found, err := l.searchSeries(ctx, r, s)
 		if err != nil {
 			return nil, err
 		}
-		all.include(inherited)
+		all.include(found)
 	}
 	return &pontoonpb.AuditResponse{Level: string(l.cfg.Level), Lines: all.found, More: all.more}, nil
 }
 
-// searchLog runs a request on the files that one node has written.
-func (l *Log) searchLog(ctx context.Context, r *pontoonpb.AuditRequest, origin ids.NodeID) (*query, error) {
+// searchSeries runs a request on one series of files.
+func (l *Log) searchSeries(ctx context.Context, r *pontoonpb.AuditRequest, s series) (*query, error) {
 	q := newQuery(r)
-	dir := l.directoryOf(origin)
+	dir := l.directoryOf(s)
 	numbers, err := dir.list()
 	if errors.Is(err, fs.ErrNotExist) {
 		return q, nil
@@ -81,10 +80,19 @@ func (l *Log) searchLog(ctx context.Context, r *pontoonpb.AuditRequest, origin i
 	return q, nil
 }
 
-// include adds what was found in another node's log, and orders the lines by time.
+// include adds what was found in another series, and orders the lines by time. An administrative line is in both series
+// of its node until the first one drops it, and is kept once.
 func (q *query) include(other *query) {
 	if len(other.found) == 0 {
 		return
+	}
+	if len(q.found) == 0 {
+		*q = *other
+		return
+	}
+	known := map[string]bool{}
+	for _, text := range q.found {
+		known[string(text)] = true
 	}
 	type timed struct {
 		text []byte
@@ -95,7 +103,9 @@ func (q *query) include(other *query) {
 	for _, from := range []*query{q, other} {
 		for i, text := range from.found {
 			at, _ := lineTime(text) // take has checked it
-			lines = append(lines, timed{text, at})
+			if from == q || !known[string(text)] {
+				lines = append(lines, timed{text, at})
+			}
 			if i == 0 && from.more && at.After(complete) {
 				complete = at
 			}
@@ -169,7 +179,7 @@ type query struct {
 	key          []byte    // the only one of keys, if there is only one
 	keyText      []byte    // how every key in keys begins in a line
 	user, method string
-	userText     []byte // user as it is in a line
+	userText     []byte // how user begins in a line
 	since, until time.Time
 	limit        int
 
@@ -181,7 +191,7 @@ type query struct {
 
 func newQuery(r *pontoonpb.AuditRequest) *query {
 	q := &query{
-		user: r.User[:min(len(r.User), textMax)], method: r.Method,
+		user: r.User, method: r.Method,
 		since: time.Unix(0, r.SinceNs), limit: linesDefault,
 	}
 	if r.Limit > 0 {
@@ -190,7 +200,7 @@ func newQuery(r *pontoonpb.AuditRequest) *query {
 	if r.UntilNs != 0 {
 		q.until = time.Unix(0, r.UntilNs)
 	}
-	q.userText = appendText(nil, q.user)
+	q.userText = append([]byte(`":"`), plainPrefix([]byte(q.user), []byte(q.user))...)
 	if len(r.Key) > 0 {
 		s := ids.UserSpan(r.Key, r.RangeEnd)
 		if q.keys = &s; s.Single() {
@@ -201,10 +211,10 @@ func newQuery(r *pontoonpb.AuditRequest) *query {
 	return q
 }
 
-// plainPrefix returns what all keys between a and b begin with, as far as a line has it unchanged.
+// plainPrefix returns what all keys between a and b begin with, as far as every line has it unchanged.
 func plainPrefix(a, b []byte) []byte {
 	n := 0
-	for n < min(len(a), len(b), textMax) && a[n] == b[n] && plain(a[n]) {
+	for n < min(len(a), len(b), oldTextMax) && a[n] == b[n] && plain(a[n]) {
 		n++
 	}
 	return a[:n]
@@ -263,13 +273,18 @@ func (q *query) cut() {
 }
 
 func (q *query) wants(r *Record) bool {
-	if q.user != "" && q.user != Unescape(cmp.Or(r.User, r.Certificate)) {
+	cutAt := textMax
+	if r.Seq == 0 {
+		cutAt = oldTextMax
+	}
+	user := q.user[:min(len(q.user), cutAt)]
+	if user != "" && user != Unescape(cmp.Or(r.User, r.Certificate)) {
 		return false
 	}
 	if !hasName(r.Method, q.method) {
 		return false
 	}
-	return q.keys == nil || slices.ContainsFunc(r.Keys, q.touches)
+	return q.keys == nil || slices.ContainsFunc(r.Keys, func(k Key) bool { return q.touches(k, cutAt) })
 }
 
 // hasName reports whether a method, such as KV/Put, is meant by a name: Put, KV/Put, or the full one. An
@@ -281,8 +296,8 @@ func hasName(method, name string) bool {
 }
 
 // touches reports whether a key or a range of keys may have some that are wanted. Of long ones only the
-// beginning is known.
-func (q *query) touches(k Key) bool {
+// first cutAt bytes are known.
+func (q *query) touches(k Key, cutAt int) bool {
 	key, end := []byte(Unescape(k.Key)), []byte(Unescape(k.End))
 	if q.key != nil && len(end) == 0 && k.Bytes > 0 {
 		return len(q.key) == k.Bytes && bytes.HasPrefix(q.key, key)
@@ -290,7 +305,7 @@ func (q *query) touches(k Key) bool {
 	s := ids.UserSpan(key, end)
 	if k.Bytes > 0 && len(end) == 0 {
 		s.End = behind(s.Start)
-	} else if len(end) == textMax {
+	} else if len(end) == cutAt {
 		s.End = behind(s.End)
 	}
 	return s.Overlaps(*q.keys)

@@ -44,7 +44,7 @@ func TestRead(t *testing.T) {
 			t.Errorf("an empty log has %v", resp)
 		}
 		begun := time.Now()
-		long := strings.Repeat("k", 100)
+		long := strings.Repeat("k", textMax+36)
 		for _, c := range []Call{
 			{Request: puts("/a"), User: "alice"},
 			{Request: deletes("/b", "/d"), User: "bob"},
@@ -81,8 +81,8 @@ func TestRead(t *testing.T) {
 			{between("\xff\x00", ""), "\xff\x00 z"},
 			{between("x1"+long, ""), "x1k"},
 			{between("x1"+long+"k", ""), ""},
-			{between("x1"+long[:90], "x1"+long+"z"), "x1k"},
-			{between("x2"+long[:99], ""), "x2"},
+			{between("x1"+long[:textMax+26], "x1"+long+"z"), "x1k"},
+			{between("x2"+long[:textMax+35], ""), "x2"},
 			{&pontoonpb.AuditRequest{User: "alice"}, "/a \xff\x00"},
 			{&pontoonpb.AuditRequest{Method: "put"}, "/a \xff\x00 x1k"},
 			{&pontoonpb.AuditRequest{Method: "KV/Txn"}, "/e"},
@@ -140,6 +140,26 @@ func TestReadFiles(t *testing.T) {
 		got := keysOf(t, w.ask(&pontoonpb.AuditRequest{}))
 		if !strings.HasPrefix(got, "100") || !strings.HasSuffix(got, "149") {
 			t.Errorf("with a damaged file: %s", got)
+		}
+	})
+}
+
+// TestLongNames: names that differ after 64 bytes are told apart, and the lines of 0.8.0, which were cut there, are still found.
+func TestLongNames(t *testing.T) {
+	run(t, Config{Level: Writes}, func(w *world) {
+		stem := strings.Repeat("x", oldTextMax)
+		old := fmt.Sprintf(`{"time":"2000-01-01T00:00:00Z","user":%[1]q,"method":"KV/Put","keys":[{"key":%[1]q,"bytes":65}]}`, stem)
+		if _, err := w.files.write([]byte(old + "\n")); err != nil {
+			t.Fatal(err)
+		}
+		for _, name := range []string{stem, stem + "a", stem + "b"} {
+			w.Record(Call{Time: time.Now(), Method: pb.KV_Put_FullMethodName, User: name, Request: puts(name)})
+		}
+		for _, r := range []*pontoonpb.AuditRequest{between(stem+"a", ""), {User: stem + "a"}} {
+			lines := w.ask(r).Lines
+			if len(lines) != 2 || string(lines[0]) != old || !strings.Contains(string(lines[1]), stem+"a") {
+				t.Errorf("%v finds %s", r, lines)
+			}
 		}
 	})
 }

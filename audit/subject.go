@@ -1,7 +1,6 @@
 package audit
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"net/url"
@@ -14,41 +13,45 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// A line has the first keysMax keys of a request, and textMax bytes of each key or name. The log of slow
-// requests has the same limits.
-const (
-	keysMax = 4
-	textMax = 64
-)
+// textMax is how many bytes of a key or name a record has.
+const textMax = 1 << 10
 
 // subject is what a line says about a request. Nothing else of the request gets into the log, so a new
 // field or a new message is left out until it is added here.
 type subject struct {
-	keys [keysMax]span
-	n    int // of keys
-	more int // keys that were left out, each as often as the request names it
+	keys []span
 	// facts are names and numbers: name, value, name, value.
 	facts []string
 }
 
-type span struct{ key, end []byte }
+type span struct {
+	op       string
+	key, end []byte
+}
+
+// reset empties the subject for the next call, and lets go of the request's memory.
+func (s *subject) reset() {
+	clear(s.keys)
+	clear(s.facts)
+	s.keys, s.facts = s.keys[:0], s.facts[:0]
+}
 
 // describe collects what the line about a call says about its request. Some of it is only in the response,
 // such as the id that a lease was given.
 func (s *subject) describe(req, resp any) {
 	switch r := req.(type) {
 	case *pb.PutRequest:
-		s.add(r.Key, nil)
+		s.addPut(r)
 	case *pb.DeleteRangeRequest:
-		s.add(r.Key, r.RangeEnd)
+		s.addDelete(r)
 	case *pb.TxnRequest:
-		s.addWrites(r)
-		s.addReads(r)
+		result, _ := resp.(*pb.TxnResponse)
+		s.addTxn(r, result)
 	case *pb.RangeRequest:
-		s.add(r.Key, r.RangeEnd)
+		s.addOp(OpGet, r.Key, r.RangeEnd)
 	case *pb.WatchRequest:
 		if c := r.GetCreateRequest(); c != nil {
-			s.add(c.Key, c.RangeEnd)
+			s.addOp(OpWatch, c.Key, c.RangeEnd)
 		}
 	default:
 		if !s.describeLease(req, resp) && !s.describeAuth(req) && !s.describeCluster(req, resp) {
@@ -74,6 +77,10 @@ func (s *subject) describeLease(req, resp any) bool {
 		s.say("lease", leaseText(r.ID))
 	case *pb.LeaseTimeToLiveRequest:
 		s.say("lease", leaseText(r.ID))
+		lease, _ := resp.(*pb.LeaseTimeToLiveResponse)
+		for _, key := range lease.GetKeys() {
+			s.addOp(OpList, key, nil)
+		}
 	case *pb.LeaseKeepAliveRequest:
 		s.say("lease", leaseText(r.ID))
 	case *pontoonpb.LockRequest:
@@ -89,7 +96,8 @@ func (s *subject) describeLease(req, resp any) bool {
 	case *pontoonpb.ResignRequest:
 		s.add(r.Leader.GetKey(), nil)
 	case *pontoonpb.LeaderRequest:
-		s.add(r.Name, nil)
+		key, end := electionRange(r.Name)
+		s.addOp(OpGet, key, end)
 	default:
 		return false
 	}
@@ -216,26 +224,27 @@ func (s *subject) describeAdmin(req any) {
 		s.describeSetting(r)
 	case *pontoonpb.NodeLogRequest:
 		s.say("node", nodeText(r.Node), "level", r.Level)
+	case *pontoonpb.NodeDebugRequest:
+		s.say("node", nodeText(r.Node), "part", r.Part)
+	case *pontoonpb.KeysRequest:
+		key, end := prefixRange(r.Prefix)
+		s.addOp(OpList, key, end)
+	case *pontoonpb.SnapshotSaveRequest:
+		if len(r.Prefix) > 0 {
+			key, end := prefixRange(r.Prefix)
+			s.addOp(OpGet, key, end)
+		}
+	case *Config:
+		s.say("audit", string(r.Level), "auditReads", strings.Join(r.Reads, ","), "auditStdout", strconv.FormatBool(r.Copy != nil))
 	}
 }
 
 func (s *subject) say(facts ...string) { s.facts = append(s.facts, facts...) }
 
-// add adds a key, or the keys of [key, end). A key that is there already is not added again: a transaction
-// often compares, reads and writes the same one.
-func (s *subject) add(key, end []byte) {
-	for _, k := range s.keys[:s.n] {
-		if bytes.Equal(k.key, key) && bytes.Equal(k.end, end) {
-			return
-		}
-	}
-	if s.n == keysMax {
-		s.more++
-		return
-	}
-	s.keys[s.n] = span{key, end}
-	s.n++
-}
+// add adds a key, or the keys of [key, end), that a request names without reading or writing it directly.
+func (s *subject) add(key, end []byte) { s.addOp("", key, end) }
+
+func (s *subject) addOp(op string, key, end []byte) { s.keys = append(s.keys, span{op, key, end}) }
 
 // addFirst adds the key of a lock or an election, or its name if it has no key yet.
 func (s *subject) addFirst(key, name []byte) {
@@ -252,39 +261,49 @@ func (s *subject) addPermission(p *authpb.Permission) {
 	}
 }
 
-// addWrites adds the keys that a transaction may change. They come first, because only a few keys are
-// recorded.
-func (s *subject) addWrites(r *pb.TxnRequest) {
-	for _, branch := range [...][]*pb.RequestOp{r.Success, r.Failure} {
-		for _, op := range branch {
-			switch o := op.GetRequest().(type) {
-			case *pb.RequestOp_RequestPut:
-				s.add(o.RequestPut.GetKey(), nil)
-			case *pb.RequestOp_RequestDeleteRange:
-				s.add(o.RequestDeleteRange.GetKey(), o.RequestDeleteRange.GetRangeEnd())
-			case *pb.RequestOp_RequestTxn:
-				if o.RequestTxn != nil {
-					s.addWrites(o.RequestTxn)
-				}
-			}
-		}
+func (s *subject) addPut(r *pb.PutRequest) {
+	s.addOp(OpPut, r.GetKey(), nil)
+	if r.GetPrevKv() {
+		s.addOp(OpGet, r.Key, nil)
 	}
 }
 
-func (s *subject) addReads(r *pb.TxnRequest) {
-	for _, c := range r.Compare {
-		s.add(c.GetKey(), c.GetRangeEnd())
+func (s *subject) addDelete(r *pb.DeleteRangeRequest) {
+	s.addOp(OpDelete, r.GetKey(), r.GetRangeEnd())
+	if r.GetPrevKv() {
+		s.addOp(OpGet, r.Key, r.RangeEnd)
 	}
-	for _, branch := range [...][]*pb.RequestOp{r.Success, r.Failure} {
-		for _, op := range branch {
-			switch o := op.GetRequest().(type) {
-			case *pb.RequestOp_RequestRange:
-				s.add(o.RequestRange.GetKey(), o.RequestRange.GetRangeEnd())
-			case *pb.RequestOp_RequestTxn:
-				if o.RequestTxn != nil {
-					s.addReads(o.RequestTxn)
-				}
+}
+
+// addTxn adds the keys of the branch that was executed, and then those of the compares. Without a result, either branch
+// may have been executed, so it adds both.
+func (s *subject) addTxn(r *pb.TxnRequest, result *pb.TxnResponse) {
+	if result == nil || result.Succeeded {
+		s.addBranch(r.GetSuccess(), result.GetResponses())
+	}
+	if result == nil || !result.Succeeded {
+		s.addBranch(r.GetFailure(), result.GetResponses())
+	}
+	for _, c := range r.GetCompare() {
+		s.addOp(OpCompare, c.GetKey(), c.GetRangeEnd())
+	}
+}
+
+func (s *subject) addBranch(ops []*pb.RequestOp, results []*pb.ResponseOp) {
+	for i, op := range ops {
+		switch o := op.GetRequest().(type) {
+		case *pb.RequestOp_RequestRange:
+			s.addOp(OpGet, o.RequestRange.GetKey(), o.RequestRange.GetRangeEnd())
+		case *pb.RequestOp_RequestPut:
+			s.addPut(o.RequestPut)
+		case *pb.RequestOp_RequestDeleteRange:
+			s.addDelete(o.RequestDeleteRange)
+		case *pb.RequestOp_RequestTxn:
+			var result *pb.TxnResponse
+			if i < len(results) {
+				result = results[i].GetResponseTxn()
 			}
+			s.addTxn(o.RequestTxn, result)
 		}
 	}
 }

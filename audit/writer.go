@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -31,9 +32,13 @@ var errNoSpace = errors.New("the disk is nearly full")
 // writer takes the records out of the ring and writes them to the files. Its goroutine owns all fields.
 type writer struct {
 	log   *Log
-	out   []byte // whole lines
-	lines int    // in out
-	lost  int64  // what the first line in out says
+	spent []entry // empty; the ring reuses its memory
+
+	out  []byte // whole lines
+	ends []int  // where each record in out ends
+	lost int64  // what the first line in out says
+	// admin has the lines that the second series lacks. After a failed write they are kept for the next one.
+	admin []byte
 
 	look    time.Time // when to ask for the space of the disk again
 	stopped error     // why the last write failed; nil: it did not
@@ -48,8 +53,7 @@ func (w *writer) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		var asked chan struct{}
 		select {
-		case e := <-w.log.ring:
-			w.add(e)
+		case <-w.log.ring.filled:
 		case asked = <-w.log.asked:
 		case <-w.secondOver():
 		case <-ctx.Done():
@@ -57,6 +61,7 @@ func (w *writer) run(ctx context.Context) {
 		if asked == nil {
 			select {
 			case asked = <-w.log.asked:
+			case <-w.log.ring.urgent:
 			case <-time.After(gatherTime):
 			case <-ctx.Done():
 			}
@@ -72,33 +77,41 @@ func (w *writer) run(ctx context.Context) {
 		w.addNote(caller{}, "lost", w.log.lost.Swap(0))
 		w.write()
 	}
+	w.writeAdmin()
 	w.log.files.close()
+	w.log.adminFiles.close()
 }
 
 // take writes what is in the ring.
 func (w *writer) take() {
-	for range len(w.log.ring) {
-		w.add(<-w.log.ring)
+	entries := w.log.ring.drain(w.spent)
+	for _, e := range entries {
+		if e.class != refusal || w.admit(e.by) {
+			w.add(e)
+		}
 	}
+	clear(entries)
+	w.spent = entries
 	w.countRefusals()
 	w.write()
 }
 
-// add takes a record over into out.
-func (w *writer) add(e *entry) {
-	if !e.refused || w.admit(e.by) {
-		w.addLine(e.line)
-	}
-	w.log.lines.Put(e)
-}
-
-func (w *writer) addLine(line []byte) {
-	w.out = append(w.out, line...)
-	if w.lines++; w.lines == 1 {
-		if w.lost = w.log.lost.Swap(0); w.lost > 0 {
-			w.out = appendNumber(w.out[:len(w.out)-len(lineEnd)], "lost", w.lost)
-			w.out = append(w.out, lineEnd...)
+// add numbers the lines of a record, and appends them to out.
+func (w *writer) add(e entry) {
+	start := len(w.out)
+	for line := range bytes.Lines(e.lines) {
+		isFirst := len(w.out) == 0
+		w.out = append(w.out, line[:len(line)-len(lineEnd)]...)
+		w.out = appendNumber(w.out, "seq", w.log.seq.Add(1))
+		if isFirst {
+			w.lost = w.log.lost.Swap(0)
+			w.out = appendNumber(w.out, "lost", w.lost)
 		}
+		w.out = append(w.out, lineEnd...)
+	}
+	w.ends = append(w.ends, len(w.out))
+	if e.class == administrative && len(w.admin) < adminRingBytes {
+		w.admin = append(w.admin, w.out[start:]...)
 	}
 	if len(w.out) >= writeBytes {
 		w.write()
@@ -110,14 +123,25 @@ func (w *writer) addNote(by caller, name string, n int64) {
 	b := append(w.log.appendTime(nil, time.Now()), w.log.node...)
 	b = appendField(b, "user", by.user)
 	b = appendField(b, "address", by.host)
-	w.addLine(append(appendNumber(b, name, n), lineEnd...))
+	b = appendNumber(b, name, n)
+	w.add(entry{lines: append(b, lineEnd...)})
 }
 
-// write writes out to the files. What they do not take is lost.
+// write sends out to all destinations.
 func (w *writer) write() {
-	if w.lines == 0 {
+	if len(w.out) == 0 {
 		return
 	}
+	if w.log.copy != nil {
+		_, _ = w.log.copy.Write(w.out) // CopyErr reports a failure
+	}
+	w.writeFiles()
+	w.writeAdmin()
+	w.out, w.ends = w.out[:0], w.ends[:0]
+}
+
+// writeFiles writes out to the first series. What that does not take is lost.
+func (w *writer) writeFiles() {
 	n, err := 0, w.stopped
 	if now := time.Now(); !now.Before(w.look) {
 		w.look, err = now.Add(lookEvery), w.checkSpace()
@@ -125,17 +149,32 @@ func (w *writer) write() {
 	if err == nil {
 		n, err = w.log.files.write(w.out)
 	}
-	written := bytes.Count(w.out[:n], []byte("\n"))
-	if lost := int64(w.lines - written); lost > 0 {
+	written, _ := slices.BinarySearch(w.ends, n+1)
+	if lost := int64(len(w.ends) - written); lost > 0 {
 		w.log.lostTotal.Add(float64(lost))
 		w.missing += lost
-		if written == 0 {
+		if bytes.IndexByte(w.out[:n], '\n') < 0 {
 			lost += w.lost
 		}
 		w.log.lost.Add(lost)
 	}
 	w.tell(err)
-	w.out, w.lines = w.out[:0], 0
+}
+
+// writeAdmin writes and syncs the second series. It is small, and so continues on a nearly full disk: otherwise a client
+// could turn it off by storing data.
+func (w *writer) writeAdmin() {
+	if len(w.admin) == 0 {
+		return
+	}
+	n, err := w.log.adminFiles.write(w.admin)
+	complete := bytes.LastIndexByte(w.admin[:n], '\n') + 1
+	w.admin = slices.Delete(w.admin, 0, complete)
+	if err == nil {
+		cfg := &w.log.cfg
+		err = w.log.adminFiles.sync(cfg.FS.PathDir(cfg.Dir), cfg.Dir)
+	}
+	w.log.adminFailed.Store(&err)
 }
 
 // checkSpace returns an error if the node needs the rest of its disk for its data.

@@ -17,7 +17,7 @@ import (
 const hidden = "(hidden)"
 
 var (
-	private  = regexp.MustCompile(`^--?(initial-splits|import|[\w-]*token)$`)
+	private  = regexp.MustCompile(`^--?(initial-splits|audit-reads|import|[\w-]*token)$`)
 	userinfo = regexp.MustCompile(`://[^/@,]*@`)
 )
 

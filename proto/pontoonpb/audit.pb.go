@@ -24,12 +24,13 @@ const (
 )
 
 type AuditFile struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Origin        uint64                 `protobuf:"varint,1,opt,name=origin,proto3" json:"origin,omitempty"` // the node that wrote it
-	Number        uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	Size          int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Origin         uint64                 `protobuf:"varint,1,opt,name=origin,proto3" json:"origin,omitempty"` // the node that wrote it
+	Number         uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Size           int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
+	Administrative bool                   `protobuf:"varint,4,opt,name=administrative,proto3" json:"administrative,omitempty"` // it belongs to the second series, which is numbered separately
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *AuditFile) Reset() {
@@ -81,6 +82,13 @@ func (x *AuditFile) GetSize() int64 {
 		return x.Size
 	}
 	return 0
+}
+
+func (x *AuditFile) GetAdministrative() bool {
+	if x != nil {
+		return x.Administrative
+	}
+	return false
 }
 
 type AuditFilesRequest struct {
@@ -202,11 +210,12 @@ var File_audit_proto protoreflect.FileDescriptor
 
 const file_audit_proto_rawDesc = "" +
 	"\n" +
-	"\vaudit.proto\x12\tpontoonpb\"O\n" +
+	"\vaudit.proto\x12\tpontoonpb\"w\n" +
 	"\tAuditFile\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\x04R\x06origin\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\x03R\x04size\"x\n" +
+	"\x04size\x18\x03 \x01(\x03R\x04size\x12&\n" +
+	"\x0eadministrative\x18\x04 \x01(\bR\x0eadministrative\"x\n" +
 	"\x11AuditFilesRequest\x12*\n" +
 	"\x05after\x18\x01 \x01(\v2\x14.pontoonpb.AuditFileR\x05after\x12\x14\n" +
 	"\x05final\x18\x02 \x01(\bR\x05final\x12!\n" +

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -22,7 +23,8 @@ import (
 func (n *Node) openAudit() {
 	c := &n.cfg
 	n.audit = audit.New(audit.Config{
-		Level: c.Audit, FS: c.disk(), Dir: c.AuditDir(), Node: c.Name, ID: n.id.Node,
+		Level: c.Audit, Reads: c.AuditReads, Copy: c.AuditCopy,
+		FS: c.disk(), Dir: c.AuditDir(), Node: c.Name, ID: n.id.Node,
 		Spare: func() int64 {
 			free, _ := n.agent.SpareBytes() // the agent is made later, but before there are records
 			return free
@@ -30,6 +32,10 @@ func (n *Node) openAudit() {
 		Logger: n.log, Registerer: c.Registerer,
 	})
 	n.net.Handle(transport.MethodAuditFiles, auditHandover{n}.handle)
+	n.problems.WatchError(n.audit.CopyErr, problem.Problem{
+		Kind: kindAudit, Text: "audit records do not reach stdout", Warning: true,
+		Remedy: "check the log collector that reads the node's output; the audit files are not affected",
+	})
 }
 
 // leaseExpired records the end of a lease that no client has revoked.

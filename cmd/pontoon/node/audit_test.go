@@ -51,10 +51,11 @@ func TestAuditLog(t *testing.T) {
 	if resp := <-watch; resp.Err() != nil {
 		t.Fatal(resp.Err())
 	}
-	want := fmt.Sprintf("Lease/LeaseGrant map[lease:%x ttl:1]\nKV/Put k\n"+
+	want := "Node/NodeStart map[audit:writes auditReads: auditStdout:false]\n"
+	want += fmt.Sprintf("Lease/LeaseGrant map[lease:%x ttl:1]\nKV/Put k\n"+
 		"Lock/Lock %s\nLock/Unlock %s\nLeaseExpired map[lease:%x]\n", lease.ID, held.Key, held.Key, lease.ID)
 	for range 500 { // the record of the lease goes after its keys
-		if text := auditText(t, &c); strings.Count(text, "\n") >= 5 {
+		if text := auditText(t, &c); strings.Count(text, "\n") >= 6 {
 			if text != want {
 				t.Errorf("the log has\n%swant\n%s", text, want)
 			}

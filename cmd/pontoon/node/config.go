@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"io"
 	"net"
 	"net/url"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -125,6 +127,10 @@ type Config struct {
 	Tracing Tracing
 	// Audit says which calls of clients are recorded in the data directory.
 	Audit audit.Level
+	// AuditReads are the key prefixes whose reads are recorded too.
+	AuditReads []string
+	// AuditCopy gets a copy of every audit record, unless it is nil.
+	AuditCopy io.Writer
 	// ClientTransport says which server speaks gRPC with clients.
 	ClientTransport string
 	// Gateway also serves the API as JSON on the client port.
@@ -214,6 +220,8 @@ type GRPC struct {
 type TLS struct {
 	ClientTLS tlsinfo.TLSInfo
 	PeerTLS   tlsinfo.TLSInfo
+	// ClientCertIdentity says which part of a client's certificate names its user. Empty means auth.CommonName.
+	ClientCertIdentity auth.CertIdentity
 	// ClientAutoTLS and PeerAutoTLS generate a certificate at start. It is valid for SelfSignedYears.
 	ClientAutoTLS, PeerAutoTLS bool
 	SelfSignedYears            uint

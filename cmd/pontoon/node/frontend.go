@@ -236,8 +236,8 @@ func (f *frontend) newServices() (*api.Services, error) {
 		ClusterID: n.id.ClusterID, Node: n.id.Node,
 		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes), MaxKeyBytes: int(c.MaxKeyBytes)},
 		ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
-		CertAuth: c.ClientTLS.ClientCertAuth,
-		Logger:   n.log, Registerer: c.Registerer,
+		CertAuth: c.ClientTLS.ClientCertAuth, CertIdentity: c.ClientCertIdentity,
+		Logger: n.log, Registerer: c.Registerer,
 	}, api.Deps{
 		Client: f.client, Ranges: n.ranges, Directory: directory{n.client}, Cluster: clusterView{n},
 		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,

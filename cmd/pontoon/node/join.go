@@ -57,7 +57,7 @@ func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (
 			m = nil
 		}
 	}
-	n.auditPeer(audit.Call{Method: audit.MemberJoin, Request: req, Response: m, Err: err}, from, cert)
+	n.auditPeer(audit.Call{Method: audit.MemberJoin, Request: req, Response: m, Err: err, Privileged: err == nil}, from, cert)
 	return m, rejection.Response(err)
 }
 

@@ -175,6 +175,7 @@ func New(cfg Config) (_ *Node, err error) {
 		return nil, err
 	}
 	n.openAgent()
+	n.audit.RecordStart()
 	return n, nil
 }
 

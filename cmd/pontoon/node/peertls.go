@@ -152,7 +152,8 @@ func hasHost(c *x509.Certificate) bool { return len(c.DNSNames)+len(c.IPAddresse
 // belongsToUser reports whether a certificate would log in as a user on the client port, while this node's own
 // would not. Only joins are checked for that: adding a user must not disconnect a member of the same name.
 func (ts *trusts) belongsToUser(cert *x509.Certificate, users *auth.Copy) bool {
-	if !users.Enabled() || users.User(cert.Subject.CommonName) == nil || !ts.mayBeClient(cert) {
+	identity := ts.cfg.ClientCertIdentity
+	if !users.Enabled() || users.User(identity.UserOf(cert)) == nil || !ts.mayBeClient(cert) {
 		return false
 	}
 	dial, err := tlsserve.ClientConfig(ts.cfg.PeerTLS)
@@ -160,7 +161,7 @@ func (ts *trusts) belongsToUser(cert *x509.Certificate, users *auth.Copy) bool {
 		return true
 	}
 	own := presented(dial)
-	return own == nil || users.User(own.Subject.CommonName) == nil
+	return own == nil || users.User(identity.UserOf(own)) == nil
 }
 
 // clientsNeedCertificate reports whether the client listeners with TLS ask for a certificate.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/internal/text/flagerr"
@@ -27,6 +28,7 @@ const electionTimeoutMax = 50 * time.Second
 func (c *Config) Validate() error {
 	for _, check := range []func() *ConfigError{
 		c.checkIdentity, c.checkURLs, c.checkFirstStart, c.checkTimes, c.checkLimits, c.checkTLS, c.checkAuth,
+		c.checkCertIdentity, c.checkAudit,
 	} {
 		if err := check(); err != nil {
 			return err
@@ -209,8 +211,29 @@ func (c *Config) checkTimes() *ConfigError {
 		return invalid("sequencer-proof", "invalid value %q", c.SequencerProof).Fix("expected lease or quorum")
 	case !slices.Contains([]LeaderPolicy{LeadersAuto, LeadersGathered, LeadersSpread}, c.LeaderPolicy):
 		return invalid("leader-policy", "invalid value %q", c.LeaderPolicy).Fix("expected auto, gathered or spread")
+	}
+	return nil
+}
+
+func (c *Config) checkAudit() *ConfigError {
+	const turnOn = "set --audit to changes or writes"
+	switch {
 	case !slices.Contains(audit.Levels, c.Audit):
 		return invalid("audit", "invalid value %q", c.Audit).Fix("expected off, changes or writes")
+	case c.Audit == audit.Off && len(c.AuditReads) > 0:
+		return invalid("audit-reads", "has no effect with --audit=off").Fix(turnOn)
+	case c.Audit == audit.Off && c.AuditCopy != nil:
+		return invalid("audit-stdout", "has no effect with --audit=off").Fix(turnOn)
+	}
+	return nil
+}
+
+func (c *Config) checkCertIdentity() *ConfigError {
+	switch {
+	case !slices.Contains([]auth.CertIdentity{"", auth.CommonName, auth.URI}, c.ClientCertIdentity):
+		return invalid("client-cert-identity", "invalid value %q", c.ClientCertIdentity).Fix("expected cn or uri")
+	case c.ClientCertIdentity == auth.URI && !c.ClientTLS.ClientCertAuth:
+		return invalid("client-cert-identity", "has no effect without --client-cert-auth").Fix("add that flag")
 	}
 	return nil
 }

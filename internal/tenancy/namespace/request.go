@@ -89,8 +89,8 @@ func mapped[T any](in []T, f func(T) T) []T {
 	return out
 }
 
-// ForAudit returns the parts of a Lock or Election message that the audit log records, with full keys. The log omits the
-// translated calls that these services make. Other messages are returned as they are.
+// ForAudit returns the parts of a message that the audit log records, with full keys. It converts the messages that the
+// log sees untranslated, such as those of Lock and Election. Other messages are returned as they are.
 func (p Prefix) ForAudit(message any) any {
 	if len(p) == 0 {
 		return message
@@ -113,6 +113,14 @@ func (p Prefix) ForAudit(message any) any {
 		return &pontoonpb.ResignRequest{Leader: leader(m.GetLeader())}
 	case *pontoonpb.LeaderRequest:
 		return &pontoonpb.LeaderRequest{Name: p.join(m.GetName())}
+	case *pb.SnapshotRequest:
+		return &pontoonpb.SnapshotSaveRequest{Prefix: p}
+	case *pb.LeaseTimeToLiveResponse:
+		full := &pb.LeaseTimeToLiveResponse{Header: m.GetHeader()}
+		for _, key := range m.GetKeys() {
+			full.Keys = append(full.Keys, p.Key(key))
+		}
+		return full
 	}
 	return message
 }

@@ -36,9 +36,7 @@ func newAuditCommand() *cobra.Command {
 		Short: "Search the audit log",
 		Long: `Search the audit logs of all nodes. They record changes to users, roles, members and settings, as well as
 compactions, snapshots and all denied requests. Nodes started with --audit=writes also record every put,
-delete, transaction and lease operation.
-
-A key search matches only the first four keys of a transaction; keys that it may write are counted first.`,
+delete, transaction and lease operation, and those with --audit-reads record the reads of some prefixes.`,
 		Example: `  pontoon audit --since 1h
   pontoon audit /registry/pods/default/web --since 1h     # or with --key
   pontoon audit --prefix /registry/secrets/ --method DeleteRange
@@ -163,7 +161,7 @@ func (t *auditTable) Print(w io.Writer, wide bool) error {
 		if r.Method == "" && r.Refusals == 0 {
 			continue
 		}
-		what, outcome := whatText(r), cmp.Or(r.Outcome, "done")
+		what, outcome := whatText(r), outcomeText(r)
 		if r.Refusals > 0 {
 			what, outcome = humanize.Count(int(r.Refusals), "more call")+" within a second", audit.Refused
 		}
@@ -178,10 +176,25 @@ func (t *auditTable) Print(w io.Writer, wide bool) error {
 	return out.End()
 }
 
+func outcomeText(r *audit.Record) string {
+	if r.Succeeded != nil && !*r.Succeeded {
+		return "compare failed"
+	}
+	return cmp.Or(r.Outcome, "done")
+}
+
 // whatText prints the keys of a call, and what else it names.
 func whatText(r *audit.Record) string {
 	var parts []string
+	if r.Part > 0 {
+		parts = append(parts, fmt.Sprintf("(part %d)", r.Part))
+	}
+	op := ""
 	for _, k := range r.Keys {
+		if k.Op != op { // consecutive keys share it
+			op = k.Op
+			parts = append(parts, op)
+		}
 		text := `"` + k.Key + `"`
 		if k.End == `\x00` {
 			text = "[" + text + ", end)"

@@ -22,7 +22,7 @@ var (
 	// secrets are fields whose content is left out.
 	secrets = regexp.MustCompile(`(?i)passw|token|secret|credential|private|authorization|values?$|^value\.`)
 	// keyed are fields with keys.
-	keyed = regexp.MustCompile(`(?i)^(keys?|prefix|prefixes|anchor|span|start|end|range_end|below|next|after)$`)
+	keyed = regexp.MustCompile(`(?i)^(keys?|prefix|prefixes|anchor|span|start|end|range_end|below|next|after|auditReads)$`)
 	// named are fields with users and roles, or with what identifies a user.
 	named = regexp.MustCompile(`(?i)^(users?|roles?|by|certificate|subject)$`)
 	// spanText is what remains of a formatted key or span without its quoted parts.

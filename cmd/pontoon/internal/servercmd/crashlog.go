@@ -92,7 +92,7 @@ var plainSettings = map[string]bool{
 	"cipher-suites": true, "tls-min-version": true, "tls-max-version": true, "audit": true,
 	"sequencer-proof": true, "leader-policy": true, "distributed-tracing-address": true,
 	"distributed-tracing-service-name": true, "distributed-tracing-instance-id": true,
-	"discovery-srv": true, "discovery-srv-name": true,
+	"discovery-srv": true, "discovery-srv-name": true, "client-cert-identity": true,
 }
 
 func shownSetting(f *pflag.Flag) string {

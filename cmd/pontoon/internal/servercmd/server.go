@@ -8,10 +8,12 @@ import (
 	"io"
 	"net"
 	"os"
+	"os/signal"
 	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
@@ -120,6 +122,9 @@ func runServer(ctx context.Context, o *serverOptions) error {
 	if _, err := os.Stat(o.removedFile); err == nil {
 		lg.Warn("to join as a new node, first delete this file, or in Kubernetes the pod", zap.String("removed-file", o.removedFile))
 		return standBy(ctx, &o.cfg, lg)
+	}
+	if o.auditStdout {
+		signal.Ignore(syscall.SIGPIPE) // by default, the node would die with the reader of its stdout
 	}
 	limitHeap(&o.cfg, 1)
 	for {

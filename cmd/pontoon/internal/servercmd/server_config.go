@@ -60,6 +60,9 @@ func (o *serverOptions) resolve(environ []string) (_ *serverOptions, warnings []
 			return nil, nil, err
 		}
 	}
+	if o.auditStdout {
+		o.cfg.AuditCopy = os.Stdout
+	}
 	return o, slices.Concat(warnings, inert, odd), o.finish(path != "")
 }
 

@@ -13,15 +13,16 @@ import (
 // serverOptions are the options of `pontoon server`. Environment variables and the configuration file are
 // applied through the flags, so all sources use the same names.
 type serverOptions struct {
-	cfg        node.Config
-	configFile string
-	log        logOptions
-	cluster    string // --initial-cluster, parsed when all other flags are known
-	compaction compactionFlags
-	tls        tlsOptions
-	gates      gateOptions
-	version    bool
-	imports    importOptions
+	cfg         node.Config
+	configFile  string
+	log         logOptions
+	cluster     string // --initial-cluster, parsed when all other flags are known
+	compaction  compactionFlags
+	tls         tlsOptions
+	gates       gateOptions
+	version     bool
+	auditStdout bool
+	imports     importOptions
 
 	removedFile string // see retire
 
@@ -186,6 +187,8 @@ func (o *serverOptions) clientTLSFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&t.KeyFile, "key-file", "", "path to the server's TLS private key")
 	fs.StringVar(&t.TrustedCAFile, "trusted-ca-file", "", "path to the CA bundle that verifies client certificates")
 	fs.BoolVar(&t.ClientCertAuth, "client-cert-auth", false, "require clients to present a valid TLS certificate (mTLS)")
+	fs.StringVar((*string)(&o.cfg.ClientCertIdentity), "client-cert-identity", "cn",
+		"the part of a client certificate that names the user: cn (common name), or uri (its only URI SAN, such as a SPIFFE ID)")
 	fs.StringVar(&t.CRLFile, "client-crl-file", "", "path to the revocation list for client certificates")
 	fs.Var(cli.ListValue{To: &t.AllowedHostnames}, "client-cert-allowed-hostname", "accept only client certificates that "+
 		"are valid for one of these hostnames")
@@ -238,6 +241,8 @@ func (o *serverOptions) monitorFlags(fs *pflag.FlagSet) {
 		"longer than this")
 	fs.StringVar((*string)(&c.Audit), "audit", string(c.Audit),
 		"audit log level: off, changes (administrative changes and denied requests), or writes (also all writes)")
+	fs.Var(cli.ListValue{To: &c.AuditReads}, "audit-reads", "comma-separated key prefixes whose reads and watches are also audited")
+	fs.BoolVar(&o.auditStdout, "audit-stdout", false, "also write audit records to stdout, for a log collector")
 	fs.BoolVar(&c.Pprof, "enable-pprof", false, "serve /debug/pprof/ on the client URLs")
 	fs.BoolVar(&o.version, "version", false, "print the version and exit")
 }

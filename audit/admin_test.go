@@ -1,0 +1,107 @@
+package audit
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+// wantGrants checks that a search finds one grant for each of the users, in their order.
+func (w *world) wantGrants(when string, users ...string) {
+	w.t.Helper()
+	var got []string
+	for _, line := range w.ask(&pontoonpb.AuditRequest{Method: "UserGrantRole"}).Lines {
+		got = append(got, records(w.t, string(line))[0].Request["user"])
+	}
+	if fmt.Sprint(got) != fmt.Sprint(users) {
+		w.t.Errorf("%s: found grants for %v, want %v", when, got, users)
+	}
+}
+
+// TestTrafficKeepsAdministrativeRecords: neither the node nor its heir forgets a grant, or shows it twice.
+func TestTrafficKeepsAdministrativeRecords(t *testing.T) {
+	for name, traffic := range map[string]Call{
+		"puts":                       {Method: pb.KV_Put_FullMethodName, Privileged: true},
+		"compactions":                {Method: pb.KV_Compact_FullMethodName, Privileged: true},
+		"searches":                   {Method: pontoonpb.Admin_Audit_FullMethodName, Privileged: true},
+		"a tenant's defragmentation": {Method: pb.Maintenance_Defragment_FullMethodName},
+		"anonymous timeouts":         {Method: pb.Auth_RoleAdd_FullMethodName, Err: context.Canceled},
+		"failures":                   {Method: pb.Auth_RoleAdd_FullMethodName, Privileged: true, Err: rpctypes.ErrGRPCRoleAlreadyExist},
+		"denials":                    {Method: pb.Auth_RoleAdd_FullMethodName, Privileged: true, Err: rpctypes.ErrGRPCPermissionDenied},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			w := startLog(t, 1, vfs.NewMem())
+			w.adminFiles.bytesMax = 1000
+			w.grant("old")
+			w.wantGrants("at first", "old")
+			for range 300 {
+				traffic.Time = time.Now()
+				w.Record(traffic)
+				time.Sleep(2 * gatherTime)
+			}
+			w.grant("new")
+			if text := w.text(); strings.Contains(text, "old") || !strings.Contains(text, "new") {
+				t.Errorf("after %s, the first series should have only the new grant:\n%s", name, text)
+			}
+			w.wantGrants("after "+name, "old", "new")
+
+			disk := vfs.NewCrashableMem()
+			if err := startLog(t, 2, disk).Inherit(t.Context(), w.HandOver, true); err != nil {
+				t.Fatal(err)
+			}
+			startLog(t, 2, disk.CrashClone(vfs.CrashCloneCfg{})).wantGrants("on the heir", "old", "new")
+		})
+	}
+}
+
+// TestAdministrativeRecordsAreSyncedAtOnce also covers a call whose client did not wait for the outcome.
+func TestAdministrativeRecordsAreSyncedAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewCrashableMem()
+		w := startLog(t, 1, disk)
+		w.grant("alice")
+		w.Record(Call{
+			Time: time.Now(), Method: pb.Auth_UserGrantRole_FullMethodName, Privileged: true,
+			Request: &pb.AuthUserGrantRoleRequest{User: "bob"}, Err: context.Canceled,
+		})
+		synctest.Wait() // no time passes
+		startLog(t, 1, disk.CrashClone(vfs.CrashCloneCfg{})).wantGrants("after a power failure", "alice", "bob")
+	})
+}
+
+func TestAdministrativeRecordsSurviveFullDisk(t *testing.T) {
+	var full atomic.Bool
+	disk := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if full.Load() && op.Kind == errorfs.OpFileWriteAt {
+			return syscall.ENOSPC
+		}
+		return nil
+	}))
+	run(t, Config{Level: Writes, FS: disk, Spare: func() int64 { return 0 }}, func(w *world) {
+		w.grant("alice")
+		w.wantGrants("on a nearly full disk", "alice")
+		full.Store(true)
+		w.grant("bob")
+		synctest.Wait()
+		if w.Err() == nil {
+			t.Error("a failed write is not reported")
+		}
+		full.Store(false)
+		w.put("k")
+		w.wantGrants("once there is space", "alice", "bob")
+		if err := w.Err(); err != nil {
+			t.Error(err)
+		}
+	})
+}
