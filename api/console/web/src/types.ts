@@ -342,6 +342,7 @@ export interface OverviewResponse {
   backups?: BackupOverview
   warnings?: Problem[]
   keys_hidden?: boolean
+  operator?: boolean
   fatal_pairs?: number
   node_pairs?: number
   fault_tolerance?: FaultTolerance
@@ -611,6 +612,7 @@ export interface SettingRecord {
 
 export interface SettingsResponse {
   settings?: SettingRecord[]
+  partial?: boolean
 }
 
 export interface SlowPart {
