@@ -235,6 +235,8 @@ func TestFragmentsWaitForMemory(t *testing.T) {
 		select {
 		case r := <-st.resps:
 			s.t.Fatalf("got %.100s without memory", short(r))
+		case <-st.ctx.Done():
+			s.t.Fatal("the stream has ended instead of waiting")
 		case <-time.After(time.Minute):
 		}
 		leave()
