@@ -23,8 +23,11 @@ import (
 const (
 	fullDiskBytes = 64 << 20
 	fillPrefix    = "fill/"
-	// fullDiskPatience only ends a test that hangs.
-	fullDiskPatience = 90 * time.Second
+	// fullDiskPatience only ends a test that hangs. A full node that cannot catch up keeps its replica for a minute.
+	fullDiskPatience = 3 * time.Minute
+	getPatience      = 30 * time.Second
+	// missedBytes of deleted keys make a log that a full node has no space for.
+	missedBytes = fullDiskBytes / 20
 )
 
 // TestFullDisksAreEmptied fills small real disks until puts are rejected, and then follows the manual: delete, and compact.
@@ -34,18 +37,28 @@ const (
 //longtest:search
 func TestFullDisksAreEmptied(t *testing.T) {
 	bin := binary(t)
-	for _, nodes := range []int{1, 3} {
-		for _, values := range []string{"random", "empty"} {
-			t.Run(fmt.Sprintf("%d nodes, %s values", nodes, values), func(t *testing.T) {
-				seed := longtest.NextSeed(t)
-				t.Logf("seed %d, from %s=%d", seed, longtest.FirstSeedEnv, longtest.FirstSeed())
-				r := startOnSmallDisks(t, bin, nodes, seed)
-				stopReading := r.keepReading()
-				defer stopReading()
-				r.fill(values == "empty")
-				r.empty()
-			})
-		}
+	for name, c := range map[string]struct {
+		nodes                int
+		emptyValues, lagging bool
+	}{
+		"one node":                  {nodes: 1},
+		"one node, empty values":    {nodes: 1, emptyValues: true},
+		"three nodes":               {nodes: 3},
+		"three nodes, empty values": {nodes: 3, emptyValues: true},
+		"a lagging node":            {nodes: 3, emptyValues: true, lagging: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			seed := longtest.NextSeed(t)
+			t.Logf("seed %d, from %s=%d", seed, longtest.FirstSeedEnv, longtest.FirstSeed())
+			r := startOnSmallDisks(t, bin, c.nodes, seed)
+			stopReading := r.keepReading()
+			defer stopReading()
+			r.fill(c.emptyValues)
+			if c.lagging {
+				r.missDeletes()
+			}
+			r.empty()
+		})
 	}
 }
 
@@ -55,8 +68,8 @@ type fullDiskRun struct {
 	cluster *Cluster
 	client  *clientv3.Client
 	leases  []clientv3.LeaseID
-	// quorum is locked while the only node is restarted.
-	quorum sync.Mutex
+	// deletes has batches that delete the first missedBytes of keys.
+	deletes [][]clientv3.Op
 }
 
 func startOnSmallDisks(t *testing.T, bin string, nodes int, seed uint64) *fullDiskRun {
@@ -128,18 +141,16 @@ func (r *fullDiskRun) await(what string, request func(ctx context.Context) error
 	r.t.Log(state)
 }
 
-// keepReading gets a key whenever a quorum is running. A get may have to outlast an election, or a large deletion.
+// keepReading gets a key all the time. A get may have to outlast a restart, an election, or a large deletion.
 func (r *fullDiskRun) keepReading() (stop func()) {
 	ctx, cancel := context.WithCancel(r.t.Context())
 	var reader sync.WaitGroup
 	reader.Go(func() {
 		for clock.Sleep(ctx, 50*time.Millisecond) {
-			r.quorum.Lock()
-			err := retry(ctx, fullDiskPatience/3, func(ctx context.Context) error {
+			err := retry(ctx, getPatience, func(ctx context.Context) error {
 				_, err := r.client.Get(ctx, fillPrefix)
 				return err
 			})
-			r.quorum.Unlock()
 			if err != nil && ctx.Err() == nil {
 				r.t.Errorf("gets fail: %v", err)
 				return
@@ -193,9 +204,17 @@ func (r *fullDiskRun) fill(emptyValues bool) {
 		}
 		return puts
 	}
-	keys := 0
+	keys, keyBytes := 0, 0
 	for rejections := 0; rejections < 20; {
 		puts := batch()
+		if keyBytes < missedBytes {
+			var deletes []clientv3.Op
+			for _, put := range puts {
+				deletes = append(deletes, clientv3.OpDelete(string(put.KeyBytes())))
+				keyBytes += len(put.KeyBytes())
+			}
+			r.deletes = append(r.deletes, deletes)
+		}
 		err := retry(r.t.Context(), fullDiskPatience, func(ctx context.Context) error {
 			_, err := r.client.Txn(ctx).Then(puts...).Commit()
 			switch {
@@ -219,7 +238,27 @@ func (r *fullDiskRun) fill(emptyValues bool) {
 	}
 }
 
-// withKill awaits a request, and kills and restarts a node during it or soon after.
+// missDeletes deletes keys one by one while a node is down.
+func (r *fullDiskRun) missDeletes() {
+	lagging := r.cluster.Nodes[2]
+	if err := lagging.Kill(); err != nil {
+		r.t.Fatal(err)
+	}
+	r.await("some keys are deleted", func(ctx context.Context) error {
+		for ; len(r.deletes) > 0; r.deletes = r.deletes[1:] {
+			if _, err := r.client.Txn(ctx).Then(r.deletes[0]...).Commit(); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err := lagging.Start(); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// withKill awaits a request, and kills and restarts a node during it or soon after. One of several nodes need not become
+// ready yet, because a full disk may keep it from catching up.
 func (r *fullDiskRun) withKill(what string, request func(ctx context.Context) error) {
 	r.t.Helper()
 	victim := r.cluster.Nodes[r.rng.IntN(len(r.cluster.Nodes))]
@@ -228,16 +267,10 @@ func (r *fullDiskRun) withKill(what string, request func(ctx context.Context) er
 	defer killer.Wait()
 	killer.Go(func() {
 		time.Sleep(delay)
-		if len(r.cluster.Nodes) == 1 {
-			r.quorum.Lock()
-			defer r.quorum.Unlock()
-		}
-		ctx, cancel := context.WithTimeout(r.t.Context(), fullDiskPatience)
-		defer cancel()
 		if victim.ExitCode() >= 0 {
 			r.t.Errorf("%s has exited:\n%s", victim.Name, victim.LogTail(10))
 		}
-		if err := errors.Join(victim.Kill(), victim.Start(), victim.WaitReady(ctx)); err != nil {
+		if err := errors.Join(victim.Kill(), victim.Start()); err != nil {
 			r.t.Errorf("failed to restart %s: %v", victim.Name, err)
 		}
 	})
@@ -280,10 +313,13 @@ func (r *fullDiskRun) empty() {
 	})
 	// The first compaction has kept the tombstones of its own revision.
 	r.withKill("the tombstones are compacted", r.compact)
-	r.await("the disks are empty", func(ctx context.Context) error {
+	r.await("all nodes are empty and ready", func(ctx context.Context) error {
 		for _, n := range r.cluster.Nodes {
 			if used := usedShare(r.t, n.Dir); used > 0.3 {
 				return fmt.Errorf("%s uses %.0f%% of its disk", n.Name, 100*used)
+			}
+			if err := n.WaitReady(ctx); err != nil {
+				return err
 			}
 		}
 		return nil
