@@ -22,7 +22,7 @@ var operatorFields = map[protoreflect.Name][]protoreflect.Name{
 		"range_id", "node", "suppose", "suppose_job", "quotas", "tenant_usage", "await_node", "rules", "suppose_settings",
 		"history", "history_since_unix_ms", "range_limit",
 	},
-	"SetNodeState":  {"node", "state", "others", "labels"},
+	"SetNodeState":  {"node", "state", "others", "labels", "best_effort"},
 	"SettingRecord": {"name", "value"},
 }
 
