@@ -50,6 +50,8 @@ const (
 	// holdTTL is how long history stays held after the reading node has died.
 	holdTTL     = time.Minute
 	holdRenewal = 15 * time.Second
+	// roomCheck is how often the holder asks the nodes for their room.
+	roomCheck = time.Second
 	// attemptMax limits one request to the placement group. If none succeeds for awayMax, its quorum is considered
 	// lost.
 	attemptMax = 5 * time.Second
@@ -60,7 +62,7 @@ const (
 
 // cut is everything that happened between the compaction floor and a revision, over all ranges. What lies at
 // or below the revision does not change any more, so the ranges can be read one at a time, with any
-// time between them. A hold keeps the history meanwhile.
+// time between them. A hold keeps the history meanwhile, unless a node runs short of room.
 type cut struct {
 	cluster Cluster
 	log     *zap.Logger
@@ -69,13 +71,13 @@ type cut struct {
 	at      ids.Revision
 
 	cancel context.CancelFunc
-	wg     sync.WaitGroup // renews the hold
+	wg     sync.WaitGroup // runs keepHold
 }
 
 // openCut begins a hold, and then asks for the revision. In the other order, a compaction of newer revisions
 // could remove versions of keys that were written again meanwhile.
-func openCut(ctx context.Context, cl Cluster, log *zap.Logger, note string) (*cut, error) {
-	c := &cut{cluster: cl, log: log, hold: rand.Uint64() | 1}
+func (s *Service) openCut(ctx context.Context, cl Cluster, note string) (*cut, error) {
+	c := &cut{cluster: cl, log: s.cfg.Logger, hold: rand.Uint64() | 1}
 	err := insist(ctx, func(ctx context.Context) error {
 		_, err := cl.PutHold(ctx, c.hold, holdTTL, note)
 		return err
@@ -85,15 +87,7 @@ func openCut(ctx context.Context, cl Cluster, log *zap.Logger, note string) (*cu
 	}
 	renewing, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	c.cancel = cancel
-	c.wg.Go(func() {
-		for clock.Sleep(renewing, holdRenewal) {
-			once, cancel := context.WithTimeout(renewing, holdRenewal)
-			if _, err := cl.PutHold(once, c.hold, holdTTL, note); err != nil && renewing.Err() == nil {
-				log.Warn("failed to renew a history hold", zap.String("for", note), zap.Error(err))
-			}
-			cancel()
-		}
-	})
+	c.wg.Go(func() { c.keepHold(renewing, note, roomWatch{rooms: s.cfg.Rooms, marks: Marks{}}) })
 	err = insist(ctx, func(ctx context.Context) (err error) {
 		c.at, c.floor, err = cl.Confirm(ctx)
 		return err
@@ -104,6 +98,27 @@ func openCut(ctx context.Context, cl Cluster, log *zap.Logger, note string) (*cu
 	}
 	c.floor = max(c.floor, 0) // -1: nothing was compacted
 	return c, nil
+}
+
+// keepHold renews the hold until ctx ends, or ends it if it could make writes fail. The reads go on without it, and fail
+// only if a compaction overtakes them.
+func (c *cut) keepHold(ctx context.Context, note string, room roomWatch) {
+	for renewed := time.Now(); clock.Sleep(ctx, roomCheck); {
+		if room.short(ctx) {
+			c.log.Warn("a node is running out of space, so history is no longer held", zap.String("for", note))
+			_ = insist(ctx, func(ctx context.Context) error { return c.cluster.EndHold(ctx, c.hold) }) // else it expires
+			return
+		}
+		if time.Since(renewed) < holdRenewal {
+			continue
+		}
+		once, cancel := context.WithTimeout(ctx, holdRenewal)
+		if _, err := c.cluster.PutHold(once, c.hold, holdTTL, note); err != nil && ctx.Err() == nil {
+			c.log.Warn("failed to renew a history hold", zap.String("for", note), zap.Error(err))
+		}
+		cancel()
+		renewed = time.Now()
+	}
 }
 
 // close releases the hold on history. If that fails, the hold expires.

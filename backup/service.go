@@ -47,6 +47,9 @@ type Config struct {
 	// Space returns the bytes that a snapshot may take on the disk, and how much the node's own data takes.
 	// nil: unlimited.
 	Space func() (free, data int64)
+	// Rooms asks the live nodes for their room, which limits how long history is held. It returns what it has when ctx
+	// ends. nil: unlimited.
+	Rooms func(ctx context.Context) Rooms
 	// Local makes a snapshot from this node's own replicas, with temporary files in dir, and passes it to use. It may
 	// be nil; see Options.AllowStale.
 	Local  func(ctx context.Context, dir string, progress func(read int64), use func(*Snapshot) error) error
@@ -266,7 +269,7 @@ func (s *Service) make(ctx context.Context, own *turn, o *Options) (*Snapshot, e
 
 // read reads the cluster. Its history is held only while ranges are read.
 func (s *Service) read(ctx context.Context, own *turn, o *Options) (*Snapshot, error) {
-	c, err := openCut(ctx, inTurn{s.cfg.Cluster, own}, s.cfg.Logger, "a snapshot")
+	c, err := s.openCut(ctx, inTurn{s.cfg.Cluster, own}, "a snapshot")
 	if err != nil {
 		return nil, err
 	}
@@ -286,7 +289,7 @@ func (s *Service) Hash(ctx context.Context, at ids.Revision) (h Hash, err error)
 	case <-ctx.Done():
 		return Hash{}, ctx.Err()
 	}
-	c, err := openCut(ctx, s.cfg.Cluster, s.cfg.Logger, "a hash")
+	c, err := s.openCut(ctx, s.cfg.Cluster, "a hash")
 	if err != nil {
 		return Hash{}, err
 	}
@@ -305,16 +308,20 @@ func (s *Service) Hash(ctx context.Context, at ids.Revision) (h Hash, err error)
 	}
 	defer func() { err = errors.Join(err, sorted.close()) }()
 	h, err = hash(ctx, c, sorted)
+	if gone, ok := errors.AsType[*kvevent.CompactedError](err); ok && at > 0 && at < gone.Floor {
+		return Hash{}, rpctypes.ErrGRPCCompacted
+	}
 	return h, heldTooShort(err)
 }
 
-// heldTooShort explains that history is gone although it was held: this node was stopped, or cut off from the
-// placement group, for longer than a hold lasts.
+// heldTooShort explains that history is gone although it was held: a node ran short of room, or this one was stopped, or
+// cut off from the placement group, for longer than a hold lasts.
 func heldTooShort(err error) error {
 	var gone *kvevent.CompactedError
 	if errors.As(err, &gone) {
 		return status.Errorf(codes.Unavailable,
-			"pontoon: a compaction has removed history that was being read (%v): try again", gone)
+			"pontoon: a compaction has removed history that was being read (%v): try again, and free some space if a node is "+
+				"almost full", gone)
 	}
 	return err
 }

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
 
@@ -25,25 +25,13 @@ const (
 )
 
 // Rooms has the room of the nodes that have reported it.
-type Rooms = map[ids.NodeID]*pontoonpb.NodeRoom
-
-// marks has the bytes that each node had written at some moment.
-type marks map[ids.NodeID]uint64
-
-// since returns what a node has written after its mark. A node that is new or has restarted counts from now. That only
-// delays the keeper's decisions, because the room keeps shrinking.
-func (m marks) since(node ids.NodeID, room *pontoonpb.NodeRoom) int64 {
-	if mark, known := m[node]; !known || room.WrittenBytes < mark {
-		m[node] = room.WrittenBytes
-	}
-	return int64(room.WrittenBytes - m[node])
-}
+type Rooms = backup.Rooms
 
 // backlog compares what each node has written since a location's last backup with the room that it has left.
 type backlog struct {
-	last    time.Time // of the last successful backup
-	base    marks     // when that backup began
-	started marks     // when the latest attempt began; nil if that was the last backup
+	last    time.Time    // of the last successful backup
+	base    backup.Marks // when that backup began
+	started backup.Marks // when the latest attempt began; nil if that was the last backup
 	latest  Rooms
 
 	pressing  bool // the next backup should start now
@@ -57,14 +45,14 @@ func (b *backlog) update(last time.Time, rooms Rooms) {
 		b.last, b.base, b.started = last, b.started, nil
 	}
 	if b.base == nil {
-		b.base = marks{}
+		b.base = backup.Marks{}
 	}
 	b.latest, b.pressing, b.overdrawn, b.overrun = rooms, false, false, false
 	for node, room := range rooms {
-		written := b.base.since(node, room)
+		written := b.base.Since(node, room)
 		b.pressing = b.pressing || written > room.LeftBytes
 		b.overdrawn = b.overdrawn || written/overdraft > room.LeftBytes
-		if b.started != nil && b.started.since(node, room)/overdraft > room.LeftBytes {
+		if b.started != nil && b.started.Since(node, room)/overdraft > room.LeftBytes {
 			b.overrun = true
 		}
 	}
@@ -72,7 +60,7 @@ func (b *backlog) update(last time.Time, rooms Rooms) {
 
 // begin notes that an attempt starts.
 func (b *backlog) begin() {
-	b.started, b.overrun = marks{}, false
+	b.started, b.overrun = backup.Marks{}, false
 	for node, room := range b.latest {
 		b.started[node] = room.WrittenBytes
 	}

@@ -49,6 +49,7 @@ func (f *frontend) backupConfig() backup.Config {
 			return setting.Portable(all), err
 		},
 		Space:  func() (free, data int64) { return n.agent.SpareBytes() }, // the agent is made later
+		Rooms:  func(ctx context.Context) backup.Rooms { return f.services.Rooms(ctx) },
 		Memory: n.memory, IO: n.data.IO, Logger: n.log,
 	}
 }
