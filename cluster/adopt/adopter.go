@@ -121,7 +121,7 @@ func (a *Adopter) lookup(ctx context.Context, name string) (rec Record, alive in
 }
 
 // Follow copies, compares and follows the source until the adoption is cut, or a snapshot until it is compared. It
-// outlasts outages of both sides. While another process works on the adoption, it stands by.
+// outlasts outages of both sides, and the source's own adoptions. While another process works on the adoption, it stands by.
 func (a *Adopter) Follow(ctx context.Context, name string) error {
 	for {
 		s, err := a.takeOver(ctx, name)
@@ -131,13 +131,18 @@ func (a *Adopter) Follow(ctx context.Context, name string) error {
 			s.close()
 			s.storeError(ctx, err)
 		}
-		if ctx.Err() != nil || !transient(err) && !errors.Is(err, errSuperseded) {
+		switch {
+		case ctx.Err() != nil:
 			return err
-		}
-		if errors.Is(err, errSuperseded) {
+		case errors.Is(err, errSuperseded):
 			a.Notice(name + ": standing by while a cut or another command runs")
-		} else {
+		case errors.Is(err, errSourceAdopting):
+			a.Notice(fmt.Sprintf("%s: waiting: %v", name, err))
+			clock.Sleep(ctx, nestedPause)
+		case transient(err):
 			a.Notice(fmt.Sprintf("%s: retrying: %v", name, err))
+		default:
+			return err
 		}
 		switch done, err := a.standBy(ctx, name, owner); {
 		case errors.Is(err, ErrNotFound) && s != nil:

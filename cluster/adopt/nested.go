@@ -2,8 +2,10 @@ package adopt
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -15,8 +17,14 @@ import (
 
 const nestedRemedy = "cut or abort that adoption first, or leave out its keys with --exclude"
 
-// checkNotAdopting returns an error if a running source is adopting any of the spec's keys. It asks with reads in a branch
-// that is never taken, which cost etcd next to nothing.
+// errSourceAdopting ends with the source's own adoption, so an adopter that follows the source waits for that.
+var errSourceAdopting = errors.New(nestedRemedy)
+
+// nestedPause is how long it waits between two attempts.
+const nestedPause = 10 * time.Second
+
+// checkNotAdopting returns errSourceAdopting if a running source is adopting any of the spec's keys. It asks with reads in a
+// branch that is never taken, which cost etcd next to nothing.
 func (s *Spec) checkNotAdopting(ctx context.Context, src *store) error {
 	for spans := range slices.Chunk(s.spans(), branchOps) {
 		first, _ := src.bounds(spans[0])
@@ -27,7 +35,7 @@ func (s *Spec) checkNotAdopting(ctx context.Context, src *store) error {
 			txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: read}})
 		}
 		if _, err := src.Txn(gate.AsCopier(ctx), txn); codeOf(err) == codes.FailedPrecondition {
-			return fmt.Errorf("%w; %s", err, nestedRemedy)
+			return fmt.Errorf("%w; %w", err, errSourceAdopting)
 		} else if err != nil {
 			return err
 		}

@@ -1,7 +1,10 @@
 package adopt
 
 import (
+	"context"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -47,5 +50,33 @@ func TestStandbyStopsWhenSourceBeginsAdopting(t *testing.T) {
 		w.before = nil // the other adoption is cut
 		w.must(w.cut(unlimited, stopSource))
 		w.checkCut()
+	})
+}
+
+// Nobody has to restart a standby after an adoption into its source.
+func TestStandbyResumesAfterSourceHasAdopted(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.adoptInto(src, "/r/nested/key")
+		src.put("/r/nested/key", "value", 0)
+		ctx, cancel := context.WithTimeout(w.t.Context(), 2*time.Minute)
+		defer cancel()
+		done := make(chan error, 1)
+		go func() { done <- w.adopter(unlimited).Follow(ctx, "a") }()
+		state := func() (problem string, copied bool) {
+			w.locked(func() { copied = w.dst.live["/blue/nested/key"] != nil })
+			return w.record("a").Error, copied
+		}
+
+		time.Sleep(time.Minute)
+		if problem, copied := state(); copied || !strings.Contains(problem, nestedRemedy) {
+			w.t.Errorf("during the source's adoption: copied: %v, problem: %q", copied, problem)
+		}
+		w.locked(func() { w.before = nil })
+		if err := <-done; ctx.Err() == nil {
+			w.t.Fatalf("the standby has stopped: %v", err)
+		}
+		if problem, copied := state(); !copied || problem != "" {
+			w.t.Errorf("afterwards: copied: %v, problem: %q", copied, problem)
+		}
 	})
 }
