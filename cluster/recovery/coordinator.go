@@ -206,7 +206,7 @@ func (r *run) describe(ctx context.Context, ranges []*Range) (out []*pontoonpb.R
 		resp, d := resps[g.Survivor.Node], *g.Newest.Desc
 		if d.Span = g.Span; g == r.Placement {
 			d.Span = ids.Span{}
-			if err := r.checkCatalog(resp); err != nil {
+			if err := r.checkCatalog(resp, resps); err != nil {
 				return nil, err
 			}
 		}
@@ -224,10 +224,17 @@ func (r *run) describe(ctx context.Context, ranges []*Range) (out []*pontoonpb.R
 	return out, nil
 }
 
-// checkCatalog rejects a surviving placement replica that lacks changes which running nodes have already applied.
-func (r *run) checkCatalog(inspected *response) error {
+// checkCatalog rejects a surviving placement replica that lacks changes which running nodes have already applied, or that
+// the writes in the logs of the inspected survivors may rely on.
+func (r *run) checkCatalog(inspected *response, survivors map[ids.NodeID]*response) error {
 	const remedy = "start a lost node, or stop the surviving nodes and run pontoon salvage"
-	if inspected.AuthVersion < r.authVersion {
+	needed := r.authVersion
+	for _, resp := range survivors {
+		for _, c := range resp.Contents {
+			needed = max(needed, c.AuthFence)
+		}
+	}
+	if inspected.AuthVersion < needed {
 		return refuse("the surviving placement replicas lack a change of users or roles that is in effect: " + remedy)
 	}
 	for id := range r.reports {

@@ -76,11 +76,17 @@ func (r *run) planPurges(ctx context.Context, ranges []*Range, described []*pont
 	return purges, nil
 }
 
-// tenants reads them from the most up-to-date placement replica, which needs no quorum.
+// tenants reads them from the most up-to-date placement replica, which needs no quorum. 0.8.0 does not report them. Which
+// replica that is may change at any time while the group has quorum, so the group itself is asked then.
 func (r *run) tenants(ctx context.Context) ([]*pontoonpb.AuthTenant, error) {
 	node := r.Placement.Survivor.Node
 	if !r.reports[node].HasMarks {
-		return nil, r.refuseRelease(node)
+		if r.placementLost() {
+			return nil, r.refuseRelease(node)
+		}
+		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+		defer cancel()
+		return r.s.cfg.Tenants(ctx)
 	}
 	resps, err := r.onSurvivors(ctx, stepInspect, []*Range{r.Placement})
 	if err != nil {

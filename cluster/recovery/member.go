@@ -42,6 +42,8 @@ type Config struct {
 	// roles that the node has heard of. Neither may need the placement group.
 	Members     func() []Member
 	AuthVersion func() uint64
+	// Tenants returns the current tenants. It needs the placement group.
+	Tenants func(ctx context.Context) ([]*pontoonpb.AuthTenant, error)
 	// Claims returns the revisions up to which the node's replicas are complete.
 	Claims func() ([]claimfile.Claim, error)
 	// Coordinated returns the attempts that this node may still commit or resolve.

@@ -113,11 +113,11 @@ func TestStaleCatalogRejected(t *testing.T) {
 	r := &run{survey: &survey{authVersion: 5, reports: map[ids.NodeID]*response{1: {}, 2: {}}}}
 	both := []Member{{ID: 1}, {ID: 2}}
 	for _, stale := range []*response{{AuthVersion: 4, Members: both}, {AuthVersion: 5, Members: both[:1]}} {
-		if err := r.checkCatalog(stale); err == nil || !strings.Contains(err.Error(), "salvage") {
+		if err := r.checkCatalog(stale, nil); err == nil || !strings.Contains(err.Error(), "salvage") {
 			t.Errorf("%+v: %v", stale, err)
 		}
 	}
-	if err := r.checkCatalog(&response{AuthVersion: 5, Members: both}); err != nil {
+	if err := r.checkCatalog(&response{AuthVersion: 5, Members: both}, nil); err != nil {
 		t.Error(err)
 	}
 }

@@ -90,8 +90,9 @@ func describe(e *storage.Engine, node ids.NodeID, s *storage.RangeState) (r *Rep
 type Content struct {
 	// Final is a revision at or below which no write is missing. Last is the newest write.
 	Final, Last ids.Revision
-	// Mark is that of storage.Applied, once the whole log is applied.
+	// Mark and AuthFence are those of storage.Applied, once the whole log is applied.
 	Mark      ids.Revision
+	AuthFence uint64
 	Undecided int // cross-range transactions that hold locks
 	Leases    int
 }
@@ -116,6 +117,7 @@ func Inspect(e *storage.Engine, id ids.RangeID) (c Content, err error) {
 	// Writes arrive in revision order, except those of transactions that hold locks.
 	c.Last = s.Applied.MaxRevision
 	c.Mark = s.Applied.Mark
+	c.AuthFence = s.Applied.AuthFence
 	c.Final, c.Undecided, err = BelowLocks(view, span, c.Last)
 	leases, scanErr := scanLeases(view, span)
 	err = errors.Join(err, scanErr)
@@ -147,6 +149,10 @@ func (c *Content) addLog(e *storage.Engine, s *storage.RangeState) error {
 		case kind == logentry.Change:
 			sameSpan = false
 			c.Mark = c.Last // it may be a split
+		case kind == logentry.Floor:
+			h, _, err := logentry.Decode(ent.GetData())
+			c.AuthFence = max(c.AuthFence, h.AuthFence())
+			return err
 		case kind == logentry.Writes, kind.Steps():
 			h, writes, err := logentry.Decode(ent.GetData())
 			if err != nil {

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -67,14 +68,17 @@ func TestRecoverDeletesPredecessorsKeys(t *testing.T) {
 	})
 }
 
+// startWithKey gives the prefix of blue to the user u0, with a key.
+func (r *tenantRig) startWithKey(through int) {
+	r.must(errorOf(r.at(through).kv().Put(r.root, &pb.PutRequest{Key: []byte("/blue/z"), Value: []byte("own")})))
+	set := &pontoonpb.NamespaceSetRequest{User: "u0", Prefix: []byte("/blue/")}
+	r.must(errorOf(pontoonpb.NewNamespacesClient(r.at(through)).NamespaceSet(r.root, set)))
+}
+
 // TestRecoverRefusesInheritedKeys: the successor started with a key, so the survivor's keys could be its own.
 func TestRecoverRefusesInheritedKeys(t *testing.T) {
 	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
-		survivor := r.loseWithStaleReplica(func(through int) {
-			r.must(errorOf(r.at(through).kv().Put(r.root, &pb.PutRequest{Key: []byte("/blue/z"), Value: []byte("own")})))
-			set := &pontoonpb.NamespaceSetRequest{User: "u0", Prefix: []byte("/blue/")}
-			r.must(errorOf(pontoonpb.NewNamespacesClient(r.at(through)).NamespaceSet(r.root, set)))
-		})
+		survivor := r.loseWithStaleReplica(r.startWithKey)
 		req := &pontoonpb.RecoveryRequest{AllowPartialTxns: true}
 		_, err := r.recoverWith(t.Context(), survivor, req)
 		if text := fmt.Sprint(err); !strings.Contains(text, "--drop-inherited-keys") || !strings.Contains(text, "Nothing was changed") {
@@ -82,6 +86,39 @@ func TestRecoverRefusesInheritedKeys(t *testing.T) {
 		}
 		req.DropInheritedKeys = true
 		r.must(errorOf(r.recoverWith(t.Context(), survivor, req)))
+		r.expectKeys(survivor, "u0", "z=own")
+		r.expectKeys(survivor, "amber", "a=neighbor", "z=neighbor")
+	})
+}
+
+// TestRecoverRefusesInheritedKeysAfterFence: an interrupted run's consent does not carry over, and the refusal leaves a
+// recovery that can be finished.
+func TestRecoverRefusesInheritedKeysAfterFence(t *testing.T) {
+	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
+		survivor := r.loseWithStaleReplica(r.startWithKey)
+		run := func(ctx context.Context, drop bool) error {
+			return errorOf(r.recoverWith(ctx, survivor, &pontoonpb.RecoveryRequest{AllowPartialTxns: true, DropInheritedKeys: drop}))
+		}
+		r.SlowDisk(survivor, 200*time.Millisecond)
+		ctx, interrupt := context.WithCancel(t.Context())
+		done := make(chan error, 1)
+		go func() { done <- run(ctx, true) }()
+		coordinator := r.Node(survivor).Process().Recovery().(interface{ Unfinished() bool })
+		for len(done) == 0 && !coordinator.Unfinished() {
+			time.Sleep(time.Millisecond)
+		}
+		interrupt()
+		if <-done == nil {
+			t.Fatal("the recovery was not interrupted")
+		}
+		r.SlowDisk(survivor, 0)
+		time.Sleep(noticed)
+
+		text := fmt.Sprint(run(t.Context(), false))
+		if !strings.Contains(text, "--drop-inherited-keys") || !strings.Contains(text, "already removed") {
+			t.Fatalf("without the flag: %s", text)
+		}
+		r.must(run(t.Context(), true))
 		r.expectKeys(survivor, "u0", "z=own")
 		r.expectKeys(survivor, "amber", "a=neighbor", "z=neighbor")
 	})
