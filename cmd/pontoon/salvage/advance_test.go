@@ -1,6 +1,7 @@
 package salvage
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -276,6 +277,36 @@ func TestSplitKeepsAuthFence(t *testing.T) {
 				if half := r.Desc.Span.Overlaps(ids.UserSpan([]byte("k1"), []byte("k3"))); half && r.AuthFence == 0 {
 					t.Errorf("%v has no auth fence", r.Desc)
 				}
+			}
+		})
+	})
+}
+
+// Only the right range has been written since the revocation, and its log ends with the merge.
+func TestMergeKeepsAuthFence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, o := startLed(t, 1), &oracle{}
+		ctx, admin := auth.AsNode(t.Context()), c.nodes[0].Admin()
+		key := ids.UserKey([]byte("k1/right"))
+		_, err := admin.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: ids.EtcdKey(key)})
+		must(t, err)
+		addRoot(t, c.nodes[0].Auth())
+		o.write(t, c.nodes[0], "k1/right")
+		time.Sleep(threeRounds)
+		directory, err := c.nodes[0].Directory(ctx)
+		must(t, err)
+		left := directory[slices.IndexFunc(directory, func(d *ids.Descriptor) bool { return bytes.Equal(d.Span.End, key) })]
+		_, err = admin.RangeMerge(ctx, &pontoonpb.RangeMergeRequest{RangeId: uint64(left.ID)})
+		must(t, err)
+		time.Sleep(threeRounds)
+		c.close()
+		m := newImages()
+		m.take(t, c, 0)
+		m.editEngine(t, func(_ string, e *storage.Engine) {
+			merged, _, err := e.Range(left.ID)
+			must(t, err)
+			if !merged.Descriptor.Span.Contains(key) || merged.Applied.AuthFence == 0 {
+				t.Errorf("%v has the auth fence %d", merged.Descriptor, merged.Applied.AuthFence)
 			}
 		})
 	})
