@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -120,6 +121,10 @@ func (r *swarmRun) forceRecovery() (inDoubt []*pontoonpb.BatchInDoubt) {
 		report, err := r.c.recoverWith(context.Background(), r.anyNode().index, &pontoonpb.RecoveryRequest{RecreateEmpty: true})
 		r.c.Logf("range recover: %v, %v", report, err)
 		inDoubt = report.GetInDoubt()
+		if blockedByRule := strings.Contains(fmt.Sprint(err), "excludes all surviving nodes"); blockedByRule {
+			// The first application's rule requires the nodes that were destroyed.
+			r.mustPutSetting((&rule.Rule{Prefix: applicationRanges[0]}).Setting(), nil)
+		}
 		return err
 	})
 	return inDoubt
