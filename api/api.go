@@ -117,8 +117,6 @@ type PlacementAdmin interface {
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
 	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
-	// CheckRemoval fails if a range needs the node to regain its quorum.
-	CheckRemoval(ctx context.Context, node ids.NodeID) error
 	// CheckLeaseSplit fails unless all nodes support several lease ranges.
 	CheckLeaseSplit(ctx context.Context) error
 	// PutJob records a job, which placement then executes. Kind "move" has Range, From and To.

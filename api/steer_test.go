@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -28,6 +27,8 @@ type fakePlacement struct {
 	jobs   []*pontoonpb.JobRecord
 	ended  []uint64
 	set    map[string][]byte
+	// refusal is the verdict on every change of a node.
+	refusal string
 }
 
 func newFakePlacement(c *fakeCluster) *fakePlacement {
@@ -73,7 +74,9 @@ func (f *fakePlacement) NoteSetting(context.Context, string, []byte, string) err
 
 func (f *fakePlacement) SetLabels(context.Context, ids.NodeID, map[string]string) error { return f.err }
 
-func (f *fakePlacement) CheckRemoval(context.Context, ids.NodeID) error { return f.err }
+func (f *fakePlacement) Judge(context.Context, pontoonpb.AdminServer, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+	return &pontoonpb.PlanReply{Verdict: &pontoonpb.NodeVerdict{Refusal: f.refusal}}, f.err
+}
 
 func (f *fakePlacement) CheckLeaseSplit(context.Context) error { return f.err }
 
@@ -261,26 +264,25 @@ func TestRangeMove(t *testing.T) {
 	}
 }
 
+// TestNodeStates: a change that was safe in its preview is refused if it no longer is. An undrain never is.
 func TestNodeStates(t *testing.T) {
-	c, st, admin := newAdmin(t, 1)
+	_, st, admin := newAdmin(t, 1)
 	ctx := t.Context()
-	set := func(node uint64, state pontoonpb.NodeState) error {
-		_, err := admin.NodeState(ctx, &pontoonpb.SetNodeState{Node: node, State: state})
-		return err
+	leave := &pontoonpb.SetNodeState{Node: 2, Others: []uint64{3}, State: pontoonpb.NodeState_NODE_LEAVING}
+	if p, err := admin.Plan(ctx, &pontoonpb.PlanQuery{Suppose: leave}); err != nil || p.Verdict == nil || p.Verdict.Refusal != "" {
+		t.Fatalf("preview: %v, %v", p, err)
 	}
-	if err := set(2, pontoonpb.NodeState_NODE_LEAVING); err != nil || st.states[2] != pontoonpb.NodeState_NODE_LEAVING {
+	st.refusal = "a node has failed"
+	_, err := admin.NodeState(ctx, leave)
+	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), st.refusal) || len(st.states) > 0 {
+		t.Errorf("after a failure: %v; states %v", err, st.states)
+	}
+	if _, err := admin.NodeState(ctx, &pontoonpb.SetNodeState{Node: 1}); err != nil {
+		t.Errorf("undrain: %v", err)
+	}
+	st.refusal = ""
+	if _, err := admin.NodeState(ctx, leave); err != nil || st.states[2] != leave.State || st.states[3] != leave.State {
 		t.Errorf("%v; states %v", err, st.states)
-	}
-	// A node that is alive and has replicas would be cut off, so this is refused. A dead one is replaced.
-	if err := set(2, pontoonpb.NodeState_NODE_GONE); status.Code(err) != codes.FailedPrecondition || st.states[2] != pontoonpb.NodeState_NODE_LEAVING {
-		t.Errorf("a living node with replicas is gone: %v; states %v", err, st.states)
-	}
-	// It has just failed: its connections end a moment later.
-	st.silent = 2
-	failed := time.AfterFunc(300*time.Millisecond, func() { c.nodes[2].Dead.Store(true) })
-	defer failed.Stop()
-	if err := set(2, pontoonpb.NodeState_NODE_GONE); err != nil || st.states[2] != pontoonpb.NodeState_NODE_GONE {
-		t.Errorf("a dead node: %v; states %v", err, st.states)
 	}
 }
 

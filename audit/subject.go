@@ -212,6 +212,16 @@ func (s *subject) describeAdmin(req any) {
 		if r.Force {
 			s.say("force", "true")
 		}
+		if r.BestEffort {
+			s.say("bestEffort", "true")
+		}
+		if len(r.Others) > 0 {
+			others := make([]string, len(r.Others))
+			for i, id := range r.Others {
+				others[i] = nodeText(id)
+			}
+			s.say("others", strings.Join(others, ","))
+		}
 	case *pontoonpb.RecoveryRequest:
 		lost := make([]string, len(r.Lost))
 		for i, id := range r.Lost {

@@ -204,7 +204,6 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	}
 	st.markFailed(c)
 	st.markCopies(c)
-	applyPins(c, jobs, s.cfg.Wall.Now())
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, n := range nodes {
@@ -221,6 +220,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	}
 	c.Trends = c.Trends.WithLimits(trend.ParseLimits(limits))
 	expectOnly(c)
+	applyPins(c, jobs, s.cfg.Wall.Now()) // it needs the nodes
 	st.zone.Observe(c)
 	return c
 }

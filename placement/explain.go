@@ -71,8 +71,10 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	if err != nil {
 		return nil, err
 	}
+	var unreplaced overview.Unreplaced
 	if supposed {
 		then := balancer.Outcome(c)
+		unreplaced = overview.CountUnreplaced(&now, then, overview.Named(q.Suppose))
 		out.FaultToleranceAfter = overview.ForecastTolerance(then)
 		out.ToleranceAfter = out.FaultToleranceAfter.Nodes
 		out.Lines = append(out.Lines, "now: "+margin.String(), "then, when all is moved: "+balancer.Tolerance(then).String())
@@ -85,9 +87,9 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 			out.Shortfall = overview.Shortfall(&now, then)
 		}
 	}
+	s.claimMoving(c)
 	switch {
 	case q.GetRangeId() != 0:
-		s.claimIfMoving(c, ids.RangeID(q.GetRangeId()))
 		out.Lines = append(out.Lines, balancer.Explain(c, ids.RangeID(q.GetRangeId()))...)
 		out.Lines = append(out.Lines, s.explainPins(c, ids.RangeID(q.GetRangeId()))...)
 	case q.GetNode() != 0:
@@ -109,7 +111,7 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	}
 	out.MoreRefusals = uint32(plan.Unlisted)
 	s.describeNodes(c, out)
-	s.putInWords(q, out)
+	s.putInWords(q, unreplaced, out)
 	if supposed {
 		out.Says = append(out.Says, overview.RuleWarnings(c)...)
 	}

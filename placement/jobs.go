@@ -83,8 +83,8 @@ func claim(r *balancer.Range) {
 	}
 }
 
-// claimIfMoving marks a range of a snapshot as busy if a job is changing it, as the next plan will.
-func (s *Service) claimIfMoving(c *balancer.Cluster, id ids.RangeID) {
+// claimMoving marks the ranges of a snapshot that jobs are changing as busy, as the next plan will.
+func (s *Service) claimMoving(c *balancer.Cluster) {
 	s.mu.Lock()
 	jobs := s.mu.catalog.Jobs()
 	s.mu.Unlock()
@@ -93,11 +93,19 @@ func (s *Service) claimIfMoving(c *balancer.Cluster, id ids.RangeID) {
 	s.reports.mu.Unlock()
 	for _, j := range jobs {
 		r, _, over := jobStep(c, j, s.cfg.Wall.Agreed())
-		if plan := scatters[j.ID]; plan != nil && plan.Moves[id] != nil {
-			r = rangeOf(c, id)
+		if over != "" {
+			continue
 		}
-		if r != nil && r.Desc.ID == id && over == "" {
+		if r != nil {
 			claim(r)
+		}
+		if plan := scatters[j.ID]; plan != nil {
+			ranges, _ := rangesIn(c, j.Span())
+			for _, r := range ranges {
+				if plan.Moves[r.Desc.ID] != nil {
+					claim(r)
+				}
+			}
 		}
 	}
 }

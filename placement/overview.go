@@ -328,7 +328,7 @@ func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err e
 
 // putInWords adds the human-readable parts to a plan reply: descriptions of its steps, the replicas that are receiving
 // data, the progress, the effects of a previewed change, and past changes.
-func (s *Service) putInWords(q *pontoonpb.PlanQuery, out *pontoonpb.PlanReply) {
+func (s *Service) putInWords(q *pontoonpb.PlanQuery, unreplaced overview.Unreplaced, out *pontoonpb.PlanReply) {
 	state := s.knownAs(q.GetSuppose() != nil)
 	for _, steps := range [][]*pontoonpb.PlanStep{out.Steps, out.UnderWay} {
 		for _, p := range steps {
@@ -338,7 +338,7 @@ func (s *Service) putInWords(q *pontoonpb.PlanQuery, out *pontoonpb.PlanReply) {
 	out.UnderWay = append(out.UnderWay, state.Copies()...)
 	out.Rebalancing = overview.Rebalancing(state, s.reports.history())
 	if q.GetSuppose() != nil {
-		out.Says = overview.Supposed(state, q.Suppose, out)
+		out.Says = overview.Supposed(state, q.Suppose, unreplaced, out)
 	}
 	if q.GetHistory() {
 		s.addHistory(q, state, out)

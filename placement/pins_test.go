@@ -142,7 +142,7 @@ func TestExplainSeesJobs(t *testing.T) {
 		PutJob: &pontoonpb.JobRecord{Kind: catalog.JobScatter, Start: ids.UserSpace.Start, End: ids.UserSpace.End}}})
 	s.jobSteps(lopsided())
 	for id := range s.reports.scatters[s.mu.catalog.Jobs()[0].ID].Moves {
-		s.claimIfMoving(c, id)
+		s.claimMoving(c)
 		if lines := balancer.Explain(c, id); !strings.Contains(lines[len(lines)-1], "an operator moves it") {
 			t.Errorf("range %d: %q", id, lines)
 		}

@@ -265,12 +265,10 @@ func (s *Service) RangeMove(
 
 // Plan implements pontoonpb.AdminServer.
 func (s *Service) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
-	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.PlanReply, error) {
-		if err := checkState(q.GetSuppose().GetState()); err != nil {
-			return nil, err
-		}
-		return p.Plan(ctx, q)
-	})
+	if q.Suppose != nil && len(q.Suppose.Labels) == 0 {
+		return s.judge(ctx, q)
+	}
+	return unjudged{s}.Plan(ctx, q)
 }
 
 // JobEnd implements pontoonpb.AdminServer.

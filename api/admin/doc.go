@@ -7,6 +7,7 @@
 //	replicas.go  what this node reports about its own replicas
 //	directory.go finds ranges by key or ID
 //	changes.go   splits, merges, moves and settings; preview.go describes them
+//	nodestate.go drains and removes nodes, if the verdict of package nodechange allows it
 //	check.go     the consistency check; hashes.go polls the replicas
 //	collect.go   physical compaction
 //	activity.go  slow requests, watchers and transactions; audit, heat, keys, memory and process are alike

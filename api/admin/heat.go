@@ -43,7 +43,12 @@ func (s *Service) Heat(
 	}
 	nodes, failed := s.askHeat(parent, members, r)
 	out := heat.Merge(r, nodes)
-	s.describeRows(parent, r, out.Rows)
+	if r.Prefixes > 0 {
+		busiest := heat.Busiest(out, heat.Prefix(heat.Keys(r)), 0)
+		out = &pontoonpb.HeatResponse{Prefixes: busiest[:min(len(busiest), int(r.Prefixes))]}
+	} else {
+		s.describeRows(parent, r, out.Rows)
+	}
 	out.Errors = s.unanswered(parent, failed)
 	return out, nil
 }

@@ -2,38 +2,74 @@ package admin
 
 import (
 	"context"
-	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
+// checkTimeout bounds a verdict on a node's state, which may wait for replicas to catch up or for a failure to be noticed.
+const checkTimeout = 15 * time.Second
+
+// judge answers a query that supposes a state of nodes, with the verdict on that change.
+func (s *Service) judge(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+	if err := checkState(q.Suppose.State); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	reply, err := s.deps.Placement.Judge(ctx, unjudged{s}, q)
+	if err != nil {
+		return nil, adminError(ctx, err)
+	}
+	return reply, nil
+}
+
+// unjudged is the service as the judge sees it, whose plans have no verdict.
+type unjudged struct{ *Service }
+
+func (u unjudged) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+	return askPlacement(ctx, u.Service, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.PlanReply, error) {
+		return p.Plan(ctx, q)
+	})
+}
+
 // NodeState implements pontoonpb.AdminServer.
 func (s *Service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*pontoonpb.Recorded, error) {
-	node := ids.NodeID(r.Node)
-	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
-		if len(r.Others) > 0 {
-			return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: others is only for previews; send one request per node")
+	returnsToService := r.State == pontoonpb.NodeState_NODE_UP
+	if len(r.Others) > 0 && (returnsToService || len(r.Labels) > 0) {
+		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: only a removal can name several nodes")
+	}
+	if len(r.Labels) > 0 {
+		return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+			return &pontoonpb.Recorded{}, p.SetLabels(ctx, ids.NodeID(r.Node), r.Labels)
+		})
+	}
+	// The cluster may have changed since the caller's preview, if it had one. A return to service is always safe.
+	if !returnsToService {
+		preview, err := s.judge(ctx, &pontoonpb.PlanQuery{Suppose: r})
+		if err != nil {
+			return nil, err
 		}
-		if len(r.Labels) > 0 {
-			return &pontoonpb.Recorded{}, p.SetLabels(ctx, node, r.Labels)
+		if refusal := preview.Verdict.Refusal; refusal != "" {
+			return nil, status.Error(codes.FailedPrecondition, "pontoon: "+refusal)
 		}
-		err := checkState(r.State)
-		switch r.State {
-		case pontoonpb.NodeState_NODE_LEAVING:
-			err = checkDecommission(ctx, p, node)
-		case pontoonpb.NodeState_NODE_GONE:
-			err = s.checkRemoval(ctx, p, node, r.Force)
+	}
+	for i, node := range append([]uint64{r.Node}, r.Others...) {
+		_, err := askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+			return nil, p.SetNodeState(ctx, ids.NodeID(node), r.State)
+		})
+		if err != nil && i > 0 {
+			return nil, status.Errorf(status.Code(err), "%s; the nodes before node %v are being removed, so repeat the request",
+				status.Convert(err).Message(), ids.NodeID(node))
 		}
 		if err != nil {
 			return nil, err
 		}
-		return &pontoonpb.Recorded{}, p.SetNodeState(ctx, node, r.State)
-	})
+	}
+	return &pontoonpb.Recorded{}, nil
 }
 
 // checkState rejects unknown states. Protobuf accepts any number, and the planner would take some for a removal.
@@ -43,86 +79,4 @@ func checkState(state pontoonpb.NodeState) error {
 			"pontoon: invalid node state %d: expected NODE_UP, NODE_DRAINING, NODE_LEAVING or NODE_GONE", state)
 	}
 	return nil
-}
-
-func standingOf(plan *pontoonpb.PlanReply, node ids.NodeID) *pontoonpb.NodeStanding {
-	for _, n := range plan.GetNodes() {
-		if n.GetNode().GetId() == uint64(node) {
-			return n
-		}
-	}
-	return nil
-}
-
-// checkDecommission rejects the decommission of a node whose replicas are unreachable, and of the last node.
-func checkDecommission(ctx context.Context, p PlacementAdmin, node ids.NodeID) error {
-	plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{})
-	n := standingOf(plan, node)
-	remains := func(o *pontoonpb.NodeStanding) bool {
-		return o != n && o.Live && o.GetNode().GetState() < pontoonpb.NodeState_NODE_LEAVING && !ids.IsLearner(o.GetNode().GetLabels())
-	}
-	switch {
-	case err != nil, n == nil, n.GetNode().GetState() >= pontoonpb.NodeState_NODE_LEAVING:
-		return err // the catalog rejects unknown and removed nodes
-	case !n.Live && n.Replicas > 0:
-		return status.Errorf(codes.FailedPrecondition,
-			"pontoon: node %v is unreachable: restart it, or run pontoon node decommission --lost if it has failed permanently", node)
-	case !slices.ContainsFunc(plan.Nodes, remains):
-		return status.Errorf(codes.FailedPrecondition, "pontoon: cannot decommission node %v: no other live node would remain; add one first", node)
-	}
-	return nil
-}
-
-// checkRemoval rejects the removal of a live node, and unless forced, of one that a range needs for its quorum.
-func (s *Service) checkRemoval(ctx context.Context, p PlacementAdmin, node ids.NodeID, force bool) error {
-	ds, err := s.deps.Directory.Descriptors(ctx)
-	if err != nil {
-		return err
-	}
-	i := slices.IndexFunc(ds, func(d *ids.Descriptor) bool { _, has := d.On(node); return has })
-	if i >= 0 && s.lives(ctx, p, node) {
-		return status.Errorf(codes.FailedPrecondition, "pontoon: node %v is live and has a replica of range %d: decommission it first", node, ds[i].ID)
-	}
-	if i < 0 {
-		if err := checkAuditKept(ctx, p, node); err != nil {
-			return err
-		}
-	}
-	if force {
-		return nil
-	}
-	return p.CheckRemoval(ctx, node)
-}
-
-// checkAuditKept leaves the removal of a live node to the placement leader, which first copies its audit files.
-func checkAuditKept(ctx context.Context, p PlacementAdmin, node ids.NodeID) error {
-	plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{})
-	if err != nil {
-		return err
-	}
-	n := standingOf(plan, node)
-	if !n.GetLive() || n.GetNode().GetState() == pontoonpb.NodeState_NODE_GONE {
-		return nil
-	}
-	return status.Errorf(codes.FailedPrecondition,
-		"pontoon: node %v is live: decommission it, which removes it once another node has its audit files", node)
-}
-
-// failedWithin is an upper bound on how long a node that has just failed may still appear connected.
-const failedWithin = 6 * time.Second
-
-// lives reports whether this node or the placement leader reaches a node. If only one of them does, it waits up to
-// failedWithin for that one to notice a failure.
-func (s *Service) lives(ctx context.Context, p PlacementAdmin, node ids.NodeID) bool {
-	for began := time.Now(); node != s.deps.Node; {
-		plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{})
-		n, connected := standingOf(plan, node), s.deps.Client.Alive(node)
-		if err != nil || n == nil || n.Live == connected {
-			return connected
-		}
-		if time.Since(began) > failedWithin || !clock.Sleep(ctx, 200*time.Millisecond) {
-			break
-		}
-	}
-	return true
 }

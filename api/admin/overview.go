@@ -21,6 +21,8 @@ type Overviews interface {
 	// OverviewAlone and RangesAlone say what this node knows itself. They ask no other node.
 	OverviewAlone() *pontoonpb.OverviewResponse
 	RangesAlone(r *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error)
+	// Judge previews the state of nodes that q supposes, and adds the verdict. It learns about the cluster from queries.
+	Judge(ctx context.Context, queries pontoonpb.AdminServer, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 	// NoteSetting is called when an operator has changed a setting. user may be empty.
 	NoteSetting(ctx context.Context, name string, value []byte, user string) error
 }

@@ -309,28 +309,3 @@ func (mg *Manager) moveUnstarted(ctx context.Context, m placement.NodeInfo) erro
 	}
 	return err
 }
-
-// CheckRemoval returns an error if a range with a replica on the node has no quorum. A removed node cannot
-// return, so the outage would become permanent.
-func (mg *Manager) CheckRemoval(ctx context.Context, node ids.NodeID) error {
-	for began := time.Now(); ; {
-		p, err := mg.cfg.Client.Plan(ctx, &pontoonpb.PlanQuery{})
-		if err != nil || StandingOf(p, node) == nil {
-			return err
-		}
-		ds, err := mg.cfg.Client.CurrentDirectory(ctx)
-		if err != nil {
-			return err
-		}
-		i := firstNeeding(ds, p, node)
-		if i < 0 {
-			return nil
-		}
-		// The check assumes the worst during a joint configuration. That is brief, so retry for a while.
-		if time.Since(began) > removalDoubt || !clock.Sleep(ctx, removalPoll) {
-			return status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no quorum without node %v, and removing the "+
-				"node would make the outage permanent: start the unreachable nodes; if "+
-				"they are lost, run pontoon range recover; --force removes the node anyway", ds[i].ID, node)
-		}
-	}
-}

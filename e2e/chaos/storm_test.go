@@ -181,7 +181,7 @@ func (o *operator) act(ctx context.Context, a pontoonpb.AdminClient) (string, er
 		return "undrain", o.undrain(ctx, a)
 	}
 	o.drained = o.members[o.rng.IntN(len(o.members))]
-	_, err = a.NodeState(ctx, &pontoonpb.SetNodeState{Node: o.drained, State: pontoonpb.NodeState_NODE_DRAINING})
+	_, err = a.NodeState(ctx, &pontoonpb.SetNodeState{Node: o.drained, State: pontoonpb.NodeState_NODE_DRAINING, BestEffort: true})
 	return "drain", err
 }
 

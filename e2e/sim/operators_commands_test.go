@@ -110,19 +110,15 @@ func (w *world) decommission() (*pontoonpb.FaultTolerance, bool) {
 	}
 	w.rng.Shuffle(len(live), func(i, j int) { live[i], live[j] = live[j], live[i] })
 	nodes := live[:min(1+w.rng.IntN(2), len(live)-3)]
-	leave := func(i int) *pontoonpb.SetNodeState {
-		return &pontoonpb.SetNodeState{Node: uint64(w.Node(i).id), State: pontoonpb.NodeState_NODE_LEAVING}
-	}
-	all := leave(nodes[0])
+	all := &pontoonpb.SetNodeState{Node: uint64(w.Node(nodes[0]).id), State: pontoonpb.NodeState_NODE_LEAVING}
 	for _, i := range nodes[1:] {
 		all.Others = append(all.Others, uint64(w.Node(i).id))
 	}
 	w.Logf("decommission %v", nodes)
 	p := w.preview(&pontoonpb.PlanQuery{Suppose: all})
 	w.mayEnd(nodes...)
-	for _, i := range nodes {
-		w.must(errorOf(ask(w, pontoonpb.AdminServer.NodeState, leave(i))))
-	}
+	all.Force, all.BestEffort = true, true // the preview must be true even of a decommission that costs replicas
+	w.must(errorOf(ask(w, pontoonpb.AdminServer.NodeState, all)))
 	return w.promiseIn(p.Says), true
 }
 

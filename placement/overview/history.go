@@ -136,13 +136,34 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 			continue // it still holds, but a worse problem hides it, or the cluster has shrunk
 		}
 		if b.recorded && !s.removed(key.node) {
-			text := s.about(problemEvents[key.kind][1], key.node)
-			record(key.kind, key.node, true, text+", after "+humanize.Duration(s.Cluster.Now-b.at))
+			words, over := s.ending(key)
+			if !over {
+				continue
+			}
+			record(key.kind, key.node, true, s.about(words, key.node)+", after "+humanize.Duration(s.Cluster.Now-b.at))
 		}
 		delete(h.begun, key)
 	}
 	h.compare(s, record)
 	return events
+}
+
+// ending returns the event text for a problem that is no longer reported. over is false if it may only be hidden:
+// nothing is known about an unreachable node, except for the state that the operator has given it.
+func (s *State) ending(key problemKey) (words string, over bool) {
+	words = problemEvents[key.kind][1]
+	i := slices.IndexFunc(s.Cluster.Nodes, func(n balancer.Node) bool { return uint64(n.ID) == key.node })
+	if i < 0 {
+		return words, true
+	}
+	switch n := &s.Cluster.Nodes[i]; {
+	case key.kind != KindDrained:
+		return words, n.Live
+	case n.Live:
+		return words, n.State == balancer.Up
+	default:
+		return "%s is no longer drained", n.State == balancer.Up
+	}
 }
 
 // earlyJoiners returns the nodes that have joined a new cluster before its first update, which has no earlier state to

@@ -171,9 +171,9 @@ func TestSupposedSeveral(t *testing.T) {
 	reply := &pontoonpb.PlanReply{FaultTolerance: FaultTolerance(s.Cluster), FaultToleranceAfter: FaultTolerance(s.Cluster)}
 	for state, want := range map[pontoonpb.NodeState]string{
 		pontoonpb.NodeState_NODE_LEAVING: "n2, n3 will move their 2 replicas",
-		pontoonpb.NodeState_NODE_GONE:    "n2, n3 will be removed permanently and cannot rejoin. Their 2 replicas",
+		pontoonpb.NodeState_NODE_GONE:    "n2, n3 will be removed permanently and cannot rejoin. Of their 2 replicas, 2 will be rebuilt",
 	} {
-		if got := Supposed(s, &pontoonpb.SetNodeState{Node: 2, Others: []uint64{3}, State: state}, reply); !strings.HasPrefix(got[0], want) {
+		if got := Supposed(s, &pontoonpb.SetNodeState{Node: 2, Others: []uint64{3}, State: state}, Unreplaced{}, reply); !strings.HasPrefix(got[0], want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
@@ -185,7 +185,7 @@ func TestSupposed(t *testing.T) {
 	c := *s.Cluster
 	c.Nodes = slices.Clone(c.Nodes)
 	c.Nodes[2].State = balancer.Leaving
-	got := Supposed(s, &pontoonpb.SetNodeState{Node: 3, State: pontoonpb.NodeState_NODE_LEAVING}, &pontoonpb.PlanReply{
+	got := Supposed(s, &pontoonpb.SetNodeState{Node: 3, State: pontoonpb.NodeState_NODE_LEAVING}, Unreplaced{}, &pontoonpb.PlanReply{
 		FaultTolerance: FaultTolerance(s.Cluster), FaultToleranceAfter: ForecastTolerance(balancer.Outcome(&c)),
 	})
 	want := []string{
@@ -238,7 +238,7 @@ func TestPreviewSaysThatPlacementGroupShrinks(t *testing.T) {
 		s := parseState(t, "n1\nn2\nn3\nn4\nn5\n"+tc.more+"range 3 - max n1* n2 n3")
 		s.Cluster.Settings.PlacementReplicas = 5
 		tolerance := FaultTolerance(s.Cluster)
-		got := Supposed(s, &pontoonpb.SetNodeState{Node: 5, State: tc.state}, &pontoonpb.PlanReply{
+		got := Supposed(s, &pontoonpb.SetNodeState{Node: 5, State: tc.state}, Unreplaced{}, &pontoonpb.PlanReply{
 			FaultTolerance: tolerance, FaultToleranceAfter: tolerance,
 		})
 		if slices.Contains(got, shrinks) != tc.want {

@@ -51,10 +51,10 @@ func TestPartsOfUnreachableNode(t *testing.T) {
 func TestDrainPreviewsStop(t *testing.T) {
 	for n3, want := range map[string]string{
 		"n3":           "Node failures tolerated: 1 now, 0 while n2 is stopped.",
-		"n3 silent=9s": "Warning: 1 range will have no quorum while n2 is stopped.",
+		"n3 silent=9s": "Node failures tolerated: 0 now, 0 while n2 is stopped.",
 	} {
 		s := parseState(t, "n1\nn2\n"+n3+"\nrange 3 - max n1* n2 n3")
-		got := Supposed(s, &pontoonpb.SetNodeState{Node: 2, State: pontoonpb.NodeState_NODE_DRAINING}, &pontoonpb.PlanReply{})
+		got := Supposed(s, &pontoonpb.SetNodeState{Node: 2, State: pontoonpb.NodeState_NODE_DRAINING}, Unreplaced{}, &pontoonpb.PlanReply{})
 		if !slices.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}

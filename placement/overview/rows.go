@@ -146,21 +146,23 @@ type search struct {
 }
 
 func (s *State) newSearch(text string) *search {
+	key := ids.UserKey([]byte(text)) // spaces count in a key
 	text = strings.TrimSpace(text)
-	q := &search{text: text, lower: strings.ToLower(text)}
+	q := &search{text: text, lower: strings.ToLower(text), key: key, end: keynames.EndOf(key)}
 	if text == "" {
 		return q
 	}
 	if id, err := strconv.ParseUint(text, 10, 64); err == nil {
-		q.id = ids.RangeID(id)
+		isRange := func(r balancer.Range) bool { return r.Desc.ID == ids.RangeID(id) }
+		if slices.ContainsFunc(s.Cluster.Ranges, isRange) {
+			q.id = ids.RangeID(id)
+		}
 	}
 	for i := range s.Cluster.Nodes {
 		if n := &s.Cluster.Nodes[i]; n.State != balancer.Gone && s.name(n.ID) == text {
 			q.node = n.ID
 		}
 	}
-	q.key = ids.UserKey([]byte(text))
-	q.end = keynames.EndOf(q.key)
 	return q
 }
 
@@ -173,14 +175,9 @@ func (q *search) matches(r *balancer.Range) bool {
 		return there
 	}
 	span := r.Desc.Span
-	if span.Overlaps(ids.Span{Start: q.key, End: q.end}) &&
-		(q.text[0] == '/' || near(q.key, span.Start) || near(q.key, span.End)) {
+	if q.id == 0 && span.Overlaps(ids.Span{Start: q.key, End: q.end}) { // the ID of a range is not meant as a key
 		return true
 	}
 	return len(span.Start) > 0 && bytes.Contains(span.Start[1:], q.key[1:]) ||
 		strings.Contains(strings.ToLower(What(r.Desc)), q.lower)
 }
-
-// near reports whether a key has the same first byte as the bound of a range, after the keyspace byte. Without this
-// check, any search text would match some range as a key.
-func near(key, bound []byte) bool { return len(key) > 1 && len(bound) > 1 && key[1] == bound[1] }

@@ -38,12 +38,14 @@ set replicas=1`)
 		{"", pontoonpb.RangesRequest_PROBLEMS, "3"},
 		{"5", pontoonpb.RangesRequest_KEY, "5"},
 		{"n3", pontoonpb.RangesRequest_KEY, "3"},
-		{"pods a", pontoonpb.RangesRequest_KEY, "3 4"}, // "… Pods a", "Pods a…k"
-		{"leases", pontoonpb.RangesRequest_KEY, "2"},
+		{"pods a", pontoonpb.RangesRequest_KEY, "3 4 6"}, // "… Pods a", "Pods a…k", and the range of that key
+		{"leases", pontoonpb.RangesRequest_KEY, "2 6"},
 		{"/registry/pods/f", pontoonpb.RangesRequest_KEY, "4"},
 		{"/registry/pods/", pontoonpb.RangesRequest_KEY, "3 4 5"},
 		{"secrets/", pontoonpb.RangesRequest_KEY, "6"},
-		{"nothing like this", pontoonpb.RangesRequest_KEY, ""},
+		{"zebra", pontoonpb.RangesRequest_KEY, "6"},
+		{" zebra", pontoonpb.RangesRequest_KEY, "3"},
+		{"77", pontoonpb.RangesRequest_KEY, "6"},
 	} {
 		var got []string
 		after := ""

@@ -31,9 +31,40 @@ func Named(want *pontoonpb.SetNodeState) (nodes []ids.NodeID) {
 	return nodes
 }
 
+// Unreplaced counts the replicas of leaving or removed nodes for which no other node gets a new one.
+type Unreplaced struct {
+	Dropped int // their ranges continue with fewer replicas
+	Blocked int // their ranges cannot change, for lack of a quorum or of a target
+}
+
+// CountUnreplaced compares the replicas on some nodes with their fate in then, which is a balancer.Outcome of now.
+func CountUnreplaced(now, then *balancer.Cluster, nodes []ids.NodeID) (count Unreplaced) {
+	for i := range now.Ranges {
+		before, after := now.Ranges[i].Desc, then.Ranges[i].Desc
+		var gone, added int
+		for _, r := range before.Replicas {
+			if !slices.Contains(nodes, r.Node) {
+				continue
+			}
+			if _, stays := after.On(r.Node); stays {
+				count.Blocked++
+			} else {
+				gone++
+			}
+		}
+		for _, r := range after.Replicas {
+			old, existed := before.On(r.Node)
+			promoted := old.Learner && !r.Learner
+			added += b2i(!existed || promoted)
+		}
+		count.Dropped += max(gone-added, 0)
+	}
+	return count
+}
+
 // Supposed describes the effects of changing the state of some nodes, for a preview. reply has the fault tolerance and
 // the refusals of the plan that assumes the new state.
-func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply) (lines []string) {
+func Supposed(s *State, want *pontoonpb.SetNodeState, unreplaced Unreplaced, reply *pontoonpb.PlanReply) (lines []string) {
 	var (
 		names  []string
 		held   holding
@@ -49,18 +80,28 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 		}
 	}
 	name, replicas, several := strings.Join(names, ", "), humanize.GroupedCount(held.replicas, "replica"), len(names) > 1
+	their := "its"
+	if several {
+		their = "their"
+	}
 	say := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	switch {
 	case state == balancer.Draining:
 		say("%s will transfer leadership of %s. It keeps its %s.", name, humanize.GroupedCount(held.leaders, "range"), replicas)
+	case state == balancer.Leaving && unreplaced.Dropped > 0:
+		moving := max(held.replicas-unreplaced.Dropped, 0)
+		say("%s will be removed from the cluster permanently. Of %s %s (%s), %s will move to other nodes, and %s will be dropped.",
+			name, their, replicas, humanize.Bytes(held.bytes), numberOrNone(moving), humanize.Number(unreplaced.Dropped))
 	case state == balancer.Leaving:
 		say("%s will move %s %s (%s) to other nodes, and then be removed from the cluster permanently.",
-			name, [...]string{"its", "their"}[b2i(several)], replicas, humanize.Bytes(held.bytes))
-	case state == balancer.Gone && several:
-		say("%s will be removed permanently and cannot rejoin. Their %s will be rebuilt from other nodes.", name, replicas)
+			name, their, replicas, humanize.Bytes(held.bytes))
 	case state == balancer.Gone:
-		say("%s (unreachable for %s) will be removed permanently and cannot rejoin. Its %s will be rebuilt from other nodes.",
-			name, humanize.Duration(silent), replicas)
+		if !several {
+			name += " (unreachable for " + humanize.Duration(silent) + ")"
+		}
+		rebuilt := max(held.replicas-unreplaced.Dropped-unreplaced.Blocked, 0)
+		say("%s will be removed permanently and cannot rejoin. Of %s %s, %s will be rebuilt on other nodes.",
+			name, their, replicas, numberOrNone(rebuilt))
 	default:
 		say("%s (%v) will return to service.", name, nodestate.Of(pontoonpb.NodeState(was), true, uint32(held.leaders)))
 	}
@@ -71,6 +112,13 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 	}
 	lines = append(lines, s.placementShrinks(nodes, state)...)
 	return append(lines, s.obstacles(servedBy[state], reply)...)
+}
+
+func numberOrNone(n int) string {
+	if n == 0 {
+		return "none"
+	}
+	return humanize.Number(n)
 }
 
 // placementShrinks says so if the placement group loses voters when some nodes get a state. It keeps an odd number, so
@@ -99,11 +147,7 @@ func (s *State) whileStopped(node ids.NodeID) []string {
 		n := &then.Nodes[i]
 		n.Live = n.Live && n.ID != node
 	}
-	lines := overallChange(s.view().tolerance, overallTolerance(&then), when)
-	if lost := balancer.Tolerance(&then).Lost; lost > 0 {
-		lines = append(lines, fmt.Sprintf("Warning: %s will have no quorum %s.", humanize.GroupedCount(lost, "range"), when))
-	}
-	return lines
+	return overallChange(s.view().tolerance, overallTolerance(&then), when)
 }
 
 // pauseWarnings returns a preview's sentences about the paused schedulers that a command would wait for.

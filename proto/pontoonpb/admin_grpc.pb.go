@@ -74,7 +74,7 @@ type AdminClient interface {
 	SnapshotSave(ctx context.Context, in *SnapshotSaveRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SnapshotSaveResponse], error)
 	// Plan returns the planned and running rebalancing steps, and the state of each node.
 	Plan(ctx context.Context, in *PlanQuery, opts ...grpc.CallOption) (*PlanReply, error)
-	// NodeState drains, undrains, decommissions or removes a node. A live node cannot be removed while it has replicas.
+	// NodeState drains, undrains, decommissions or removes nodes, unless that is unsafe. Plan with suppose previews the same verdict.
 	NodeState(ctx context.Context, in *SetNodeState, opts ...grpc.CallOption) (*Recorded, error)
 	// JobEnd cancels a job. Its completed steps are not rolled back.
 	JobEnd(ctx context.Context, in *EndJob, opts ...grpc.CallOption) (*Recorded, error)
@@ -401,7 +401,7 @@ type AdminServer interface {
 	SnapshotSave(*SnapshotSaveRequest, grpc.ServerStreamingServer[SnapshotSaveResponse]) error
 	// Plan returns the planned and running rebalancing steps, and the state of each node.
 	Plan(context.Context, *PlanQuery) (*PlanReply, error)
-	// NodeState drains, undrains, decommissions or removes a node. A live node cannot be removed while it has replicas.
+	// NodeState drains, undrains, decommissions or removes nodes, unless that is unsafe. Plan with suppose previews the same verdict.
 	NodeState(context.Context, *SetNodeState) (*Recorded, error)
 	// JobEnd cancels a job. Its completed steps are not rolled back.
 	JobEnd(context.Context, *EndJob) (*Recorded, error)

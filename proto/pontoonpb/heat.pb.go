@@ -82,9 +82,10 @@ type HeatRequest struct {
 	ToUnix        int64                  `protobuf:"varint,3,opt,name=to_unix,json=toUnix,proto3" json:"to_unix,omitempty"`       // 0: now
 	Key           []byte                 `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`                            // only keys in [key, range_end), as in etcd's RangeRequest; all if both are empty
 	RangeEnd      []byte                 `protobuf:"bytes,5,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
-	Node          uint64                 `protobuf:"varint,6,opt,name=node,proto3" json:"node,omitempty"`       // only what this node has counted
-	Columns       uint32                 `protobuf:"varint,7,opt,name=columns,proto3" json:"columns,omitempty"` // at most; 256 if 0
-	Rows          uint32                 `protobuf:"varint,8,opt,name=rows,proto3" json:"rows,omitempty"`       // at most; 240 if 0
+	Node          uint64                 `protobuf:"varint,6,opt,name=node,proto3" json:"node,omitempty"`         // only what this node has counted
+	Columns       uint32                 `protobuf:"varint,7,opt,name=columns,proto3" json:"columns,omitempty"`   // at most; 256 if 0
+	Rows          uint32                 `protobuf:"varint,8,opt,name=rows,proto3" json:"rows,omitempty"`         // at most; 240 if 0
+	Prefixes      uint32                 `protobuf:"varint,9,opt,name=prefixes,proto3" json:"prefixes,omitempty"` // instead of the table, return up to this many of the busiest prefixes; rows is then ignored
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -175,14 +176,22 @@ func (x *HeatRequest) GetRows() uint32 {
 	return 0
 }
 
+func (x *HeatRequest) GetPrefixes() uint32 {
+	if x != nil {
+		return x.Prefixes
+	}
+	return 0
+}
+
 // HeatResponse is a table of rows of keys and columns of time.
 type HeatResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Rows    []*HeatRow             `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`       // by key, without gaps
 	Columns []*HeatColumn          `protobuf:"bytes,2,rep,name=columns,proto3" json:"columns,omitempty"` // by time, without gaps
 	// Per second, row after row: heat[r*len(columns)+c]. Below 0: no node that answered can tell.
-	Heat          []float32 `protobuf:"fixed32,3,rep,packed,name=heat,proto3" json:"heat,omitempty"`
-	Errors        []string  `protobuf:"bytes,4,rep,name=errors,proto3" json:"errors,omitempty"` // nodes that did not answer, and why
+	Heat          []float32     `protobuf:"fixed32,3,rep,packed,name=heat,proto3" json:"heat,omitempty"`
+	Errors        []string      `protobuf:"bytes,4,rep,name=errors,proto3" json:"errors,omitempty"`     // nodes that did not answer, and why
+	Prefixes      []*HeatPrefix `protobuf:"bytes,5,rep,name=prefixes,proto3" json:"prefixes,omitempty"` // the answer to HeatRequest.prefixes, the busiest first
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -245,6 +254,90 @@ func (x *HeatResponse) GetErrors() []string {
 	return nil
 }
 
+func (x *HeatResponse) GetPrefixes() []*HeatPrefix {
+	if x != nil {
+		return x.Prefixes
+	}
+	return nil
+}
+
+// HeatPrefix is the load on the keys with a prefix, except those that are reported under a longer one.
+type HeatPrefix struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	PerSecond     float64                `protobuf:"fixed64,2,opt,name=per_second,json=perSecond,proto3" json:"per_second,omitempty"`
+	Share         float64                `protobuf:"fixed64,3,opt,name=share,proto3" json:"share,omitempty"` // of all requested keys
+	PeakPerSecond float64                `protobuf:"fixed64,4,opt,name=peak_per_second,json=peakPerSecond,proto3" json:"peak_per_second,omitempty"`
+	PeakUnix      int64                  `protobuf:"varint,5,opt,name=peak_unix,json=peakUnix,proto3" json:"peak_unix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HeatPrefix) Reset() {
+	*x = HeatPrefix{}
+	mi := &file_heat_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HeatPrefix) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HeatPrefix) ProtoMessage() {}
+
+func (x *HeatPrefix) ProtoReflect() protoreflect.Message {
+	mi := &file_heat_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HeatPrefix.ProtoReflect.Descriptor instead.
+func (*HeatPrefix) Descriptor() ([]byte, []int) {
+	return file_heat_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HeatPrefix) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *HeatPrefix) GetPerSecond() float64 {
+	if x != nil {
+		return x.PerSecond
+	}
+	return 0
+}
+
+func (x *HeatPrefix) GetShare() float64 {
+	if x != nil {
+		return x.Share
+	}
+	return 0
+}
+
+func (x *HeatPrefix) GetPeakPerSecond() float64 {
+	if x != nil {
+		return x.PeakPerSecond
+	}
+	return 0
+}
+
+func (x *HeatPrefix) GetPeakUnix() int64 {
+	if x != nil {
+		return x.PeakUnix
+	}
+	return 0
+}
+
 type HeatRow struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Start         []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`                     // the row ends where the next begins
@@ -257,7 +350,7 @@ type HeatRow struct {
 
 func (x *HeatRow) Reset() {
 	*x = HeatRow{}
-	mi := &file_heat_proto_msgTypes[2]
+	mi := &file_heat_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -269,7 +362,7 @@ func (x *HeatRow) String() string {
 func (*HeatRow) ProtoMessage() {}
 
 func (x *HeatRow) ProtoReflect() protoreflect.Message {
-	mi := &file_heat_proto_msgTypes[2]
+	mi := &file_heat_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -282,7 +375,7 @@ func (x *HeatRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeatRow.ProtoReflect.Descriptor instead.
 func (*HeatRow) Descriptor() ([]byte, []int) {
-	return file_heat_proto_rawDescGZIP(), []int{2}
+	return file_heat_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *HeatRow) GetStart() []byte {
@@ -324,7 +417,7 @@ type HeatColumn struct {
 
 func (x *HeatColumn) Reset() {
 	*x = HeatColumn{}
-	mi := &file_heat_proto_msgTypes[3]
+	mi := &file_heat_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -336,7 +429,7 @@ func (x *HeatColumn) String() string {
 func (*HeatColumn) ProtoMessage() {}
 
 func (x *HeatColumn) ProtoReflect() protoreflect.Message {
-	mi := &file_heat_proto_msgTypes[3]
+	mi := &file_heat_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -349,7 +442,7 @@ func (x *HeatColumn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeatColumn.ProtoReflect.Descriptor instead.
 func (*HeatColumn) Descriptor() ([]byte, []int) {
-	return file_heat_proto_rawDescGZIP(), []int{3}
+	return file_heat_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HeatColumn) GetFromUnix() int64 {
@@ -383,7 +476,7 @@ type HeatNode struct {
 
 func (x *HeatNode) Reset() {
 	*x = HeatNode{}
-	mi := &file_heat_proto_msgTypes[4]
+	mi := &file_heat_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -395,7 +488,7 @@ func (x *HeatNode) String() string {
 func (*HeatNode) ProtoMessage() {}
 
 func (x *HeatNode) ProtoReflect() protoreflect.Message {
-	mi := &file_heat_proto_msgTypes[4]
+	mi := &file_heat_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -408,7 +501,7 @@ func (x *HeatNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeatNode.ProtoReflect.Descriptor instead.
 func (*HeatNode) Descriptor() ([]byte, []int) {
-	return file_heat_proto_rawDescGZIP(), []int{4}
+	return file_heat_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *HeatNode) GetColumns() []*HeatNodeColumn {
@@ -430,7 +523,7 @@ type HeatNodeColumn struct {
 
 func (x *HeatNodeColumn) Reset() {
 	*x = HeatNodeColumn{}
-	mi := &file_heat_proto_msgTypes[5]
+	mi := &file_heat_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -442,7 +535,7 @@ func (x *HeatNodeColumn) String() string {
 func (*HeatNodeColumn) ProtoMessage() {}
 
 func (x *HeatNodeColumn) ProtoReflect() protoreflect.Message {
-	mi := &file_heat_proto_msgTypes[5]
+	mi := &file_heat_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -455,7 +548,7 @@ func (x *HeatNodeColumn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeatNodeColumn.ProtoReflect.Descriptor instead.
 func (*HeatNodeColumn) Descriptor() ([]byte, []int) {
-	return file_heat_proto_rawDescGZIP(), []int{5}
+	return file_heat_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *HeatNodeColumn) GetFromUnix() int64 {
@@ -496,7 +589,7 @@ type HeatBucket struct {
 
 func (x *HeatBucket) Reset() {
 	*x = HeatBucket{}
-	mi := &file_heat_proto_msgTypes[6]
+	mi := &file_heat_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -508,7 +601,7 @@ func (x *HeatBucket) String() string {
 func (*HeatBucket) ProtoMessage() {}
 
 func (x *HeatBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_heat_proto_msgTypes[6]
+	mi := &file_heat_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -521,7 +614,7 @@ func (x *HeatBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeatBucket.ProtoReflect.Descriptor instead.
 func (*HeatBucket) Descriptor() ([]byte, []int) {
-	return file_heat_proto_rawDescGZIP(), []int{6}
+	return file_heat_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *HeatBucket) GetStart() []byte {
@@ -543,7 +636,7 @@ var File_heat_proto protoreflect.FileDescriptor
 const file_heat_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"heat.proto\x12\tpontoonpb\"\xdd\x01\n" +
+	"heat.proto\x12\tpontoonpb\"\xf9\x01\n" +
 	"\vHeatRequest\x12'\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x13.pontoonpb.HeatKindR\x04kind\x12\x1b\n" +
 	"\tfrom_unix\x18\x02 \x01(\x03R\bfromUnix\x12\x17\n" +
@@ -552,12 +645,22 @@ const file_heat_proto_rawDesc = "" +
 	"\trange_end\x18\x05 \x01(\fR\brangeEnd\x12\x12\n" +
 	"\x04node\x18\x06 \x01(\x04R\x04node\x12\x18\n" +
 	"\acolumns\x18\a \x01(\rR\acolumns\x12\x12\n" +
-	"\x04rows\x18\b \x01(\rR\x04rows\"\x93\x01\n" +
+	"\x04rows\x18\b \x01(\rR\x04rows\x12\x1a\n" +
+	"\bprefixes\x18\t \x01(\rR\bprefixes\"\xc6\x01\n" +
 	"\fHeatResponse\x12&\n" +
 	"\x04rows\x18\x01 \x03(\v2\x12.pontoonpb.HeatRowR\x04rows\x12/\n" +
 	"\acolumns\x18\x02 \x03(\v2\x15.pontoonpb.HeatColumnR\acolumns\x12\x12\n" +
 	"\x04heat\x18\x03 \x03(\x02R\x04heat\x12\x16\n" +
-	"\x06errors\x18\x04 \x03(\tR\x06errors\"f\n" +
+	"\x06errors\x18\x04 \x03(\tR\x06errors\x121\n" +
+	"\bprefixes\x18\x05 \x03(\v2\x15.pontoonpb.HeatPrefixR\bprefixes\"\x9e\x01\n" +
+	"\n" +
+	"HeatPrefix\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x1d\n" +
+	"\n" +
+	"per_second\x18\x02 \x01(\x01R\tperSecond\x12\x14\n" +
+	"\x05share\x18\x03 \x01(\x01R\x05share\x12&\n" +
+	"\x0fpeak_per_second\x18\x04 \x01(\x01R\rpeakPerSecond\x12\x1b\n" +
+	"\tpeak_unix\x18\x05 \x01(\x03R\bpeakUnix\"f\n" +
 	"\aHeatRow\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x19\n" +
@@ -600,28 +703,30 @@ func file_heat_proto_rawDescGZIP() []byte {
 }
 
 var file_heat_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_heat_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_heat_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_heat_proto_goTypes = []any{
 	(HeatKind)(0),          // 0: pontoonpb.HeatKind
 	(*HeatRequest)(nil),    // 1: pontoonpb.HeatRequest
 	(*HeatResponse)(nil),   // 2: pontoonpb.HeatResponse
-	(*HeatRow)(nil),        // 3: pontoonpb.HeatRow
-	(*HeatColumn)(nil),     // 4: pontoonpb.HeatColumn
-	(*HeatNode)(nil),       // 5: pontoonpb.HeatNode
-	(*HeatNodeColumn)(nil), // 6: pontoonpb.HeatNodeColumn
-	(*HeatBucket)(nil),     // 7: pontoonpb.HeatBucket
+	(*HeatPrefix)(nil),     // 3: pontoonpb.HeatPrefix
+	(*HeatRow)(nil),        // 4: pontoonpb.HeatRow
+	(*HeatColumn)(nil),     // 5: pontoonpb.HeatColumn
+	(*HeatNode)(nil),       // 6: pontoonpb.HeatNode
+	(*HeatNodeColumn)(nil), // 7: pontoonpb.HeatNodeColumn
+	(*HeatBucket)(nil),     // 8: pontoonpb.HeatBucket
 }
 var file_heat_proto_depIdxs = []int32{
 	0, // 0: pontoonpb.HeatRequest.kind:type_name -> pontoonpb.HeatKind
-	3, // 1: pontoonpb.HeatResponse.rows:type_name -> pontoonpb.HeatRow
-	4, // 2: pontoonpb.HeatResponse.columns:type_name -> pontoonpb.HeatColumn
-	6, // 3: pontoonpb.HeatNode.columns:type_name -> pontoonpb.HeatNodeColumn
-	7, // 4: pontoonpb.HeatNodeColumn.buckets:type_name -> pontoonpb.HeatBucket
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	4, // 1: pontoonpb.HeatResponse.rows:type_name -> pontoonpb.HeatRow
+	5, // 2: pontoonpb.HeatResponse.columns:type_name -> pontoonpb.HeatColumn
+	3, // 3: pontoonpb.HeatResponse.prefixes:type_name -> pontoonpb.HeatPrefix
+	7, // 4: pontoonpb.HeatNode.columns:type_name -> pontoonpb.HeatNodeColumn
+	8, // 5: pontoonpb.HeatNodeColumn.buckets:type_name -> pontoonpb.HeatBucket
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_heat_proto_init() }
@@ -635,7 +740,7 @@ func file_heat_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_heat_proto_rawDesc), len(file_heat_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

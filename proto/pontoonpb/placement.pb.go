@@ -123,7 +123,7 @@ func (x ExchangeAnswer_Refusal) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExchangeAnswer_Refusal.Descriptor instead.
 func (ExchangeAnswer_Refusal) EnumDescriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{22, 0}
+	return file_placement_proto_rawDescGZIP(), []int{23, 0}
 }
 
 // PlacementCommand is one entry of the placement group's log.
@@ -959,11 +959,15 @@ func (x *NodeRecord) GetFeatures() []string {
 }
 
 type SetNodeState struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Node   uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	State  NodeState              `protobuf:"varint,2,opt,name=state,proto3,enum=pontoonpb.NodeState" json:"state,omitempty"`
-	Force  bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`          // Admin.NodeState only: remove the node even if ranges cannot regain quorum without it
-	Others []uint64               `protobuf:"varint,4,rep,packed,name=others,proto3" json:"others,omitempty"` // PlanQuery only: nodes that are decommissioned together with it
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Node  uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	State NodeState              `protobuf:"varint,2,opt,name=state,proto3,enum=pontoonpb.NodeState" json:"state,omitempty"`
+	// Admin service only: accept that a decommission leaves keys with too few replicas, or that ranges cannot regain quorum
+	// after a removal.
+	Force  bool     `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
+	Others []uint64 `protobuf:"varint,4,rep,packed,name=others,proto3" json:"others,omitempty"` // Admin service and PlanQuery only: nodes that are decommissioned or removed together with it
+	// Admin service only: drain a node that is not safe to stop, or decommission one whose replicas cannot all move.
+	BestEffort bool `protobuf:"varint,6,opt,name=best_effort,json=bestEffort,proto3" json:"best_effort,omitempty"`
 	// Change these labels instead of the state. An empty value removes a label.
 	Labels        map[string]string `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
@@ -1028,11 +1032,103 @@ func (x *SetNodeState) GetOthers() []uint64 {
 	return nil
 }
 
+func (x *SetNodeState) GetBestEffort() bool {
+	if x != nil {
+		return x.BestEffort
+	}
+	return false
+}
+
 func (x *SetNodeState) GetLabels() map[string]string {
 	if x != nil {
 		return x.Labels
 	}
 	return nil
+}
+
+// NodeVerdict says whether it is safe to change the state of nodes. Admin.NodeState asks for a new one, and fails with its refusal.
+type NodeVerdict struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Effects       []string               `protobuf:"bytes,1,rep,name=effects,proto3" json:"effects,omitempty"`                                   // sentences that say what would change
+	Refusal       string                 `protobuf:"bytes,2,opt,name=refusal,proto3" json:"refusal,omitempty"`                                   // why the change is not safe, and the way forward; empty: it may be made
+	Warnings      []string               `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`                                 // sentences about dangers that do not prevent it, or that the request accepts
+	Leaders       uint32                 `protobuf:"varint,4,opt,name=leaders,proto3" json:"leaders,omitempty"`                                  // for a drain: the ranges that the node still leads
+	SafeToStop    bool                   `protobuf:"varint,5,opt,name=safe_to_stop,json=safeToStop,proto3" json:"safe_to_stop,omitempty"`        // for a drain: the node is drained, and can be restarted now
+	NeedsRecovery bool                   `protobuf:"varint,6,opt,name=needs_recovery,json=needsRecovery,proto3" json:"needs_recovery,omitempty"` // for a removal: some of the nodes' ranges have no quorum
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeVerdict) Reset() {
+	*x = NodeVerdict{}
+	mi := &file_placement_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeVerdict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeVerdict) ProtoMessage() {}
+
+func (x *NodeVerdict) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeVerdict.ProtoReflect.Descriptor instead.
+func (*NodeVerdict) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *NodeVerdict) GetEffects() []string {
+	if x != nil {
+		return x.Effects
+	}
+	return nil
+}
+
+func (x *NodeVerdict) GetRefusal() string {
+	if x != nil {
+		return x.Refusal
+	}
+	return ""
+}
+
+func (x *NodeVerdict) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *NodeVerdict) GetLeaders() uint32 {
+	if x != nil {
+		return x.Leaders
+	}
+	return 0
+}
+
+func (x *NodeVerdict) GetSafeToStop() bool {
+	if x != nil {
+		return x.SafeToStop
+	}
+	return false
+}
+
+func (x *NodeVerdict) GetNeedsRecovery() bool {
+	if x != nil {
+		return x.NeedsRecovery
+	}
+	return false
 }
 
 // JobRecord is something that an operator asked for and that takes a while: placement goes on with it whoever leads it.
@@ -1055,7 +1151,7 @@ type JobRecord struct {
 
 func (x *JobRecord) Reset() {
 	*x = JobRecord{}
-	mi := &file_placement_proto_msgTypes[10]
+	mi := &file_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1067,7 +1163,7 @@ func (x *JobRecord) String() string {
 func (*JobRecord) ProtoMessage() {}
 
 func (x *JobRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[10]
+	mi := &file_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1080,7 +1176,7 @@ func (x *JobRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobRecord.ProtoReflect.Descriptor instead.
 func (*JobRecord) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{10}
+	return file_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *JobRecord) GetId() uint64 {
@@ -1169,7 +1265,7 @@ type EndJob struct {
 
 func (x *EndJob) Reset() {
 	*x = EndJob{}
-	mi := &file_placement_proto_msgTypes[11]
+	mi := &file_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1181,7 +1277,7 @@ func (x *EndJob) String() string {
 func (*EndJob) ProtoMessage() {}
 
 func (x *EndJob) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[11]
+	mi := &file_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1194,7 +1290,7 @@ func (x *EndJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndJob.ProtoReflect.Descriptor instead.
 func (*EndJob) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{11}
+	return file_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *EndJob) GetId() uint64 {
@@ -1219,7 +1315,7 @@ type HoldRecord struct {
 
 func (x *HoldRecord) Reset() {
 	*x = HoldRecord{}
-	mi := &file_placement_proto_msgTypes[12]
+	mi := &file_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1327,7 @@ func (x *HoldRecord) String() string {
 func (*HoldRecord) ProtoMessage() {}
 
 func (x *HoldRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[12]
+	mi := &file_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1340,7 @@ func (x *HoldRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRecord.ProtoReflect.Descriptor instead.
 func (*HoldRecord) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{12}
+	return file_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HoldRecord) GetId() uint64 {
@@ -1291,7 +1387,7 @@ type EndHold struct {
 
 func (x *EndHold) Reset() {
 	*x = EndHold{}
-	mi := &file_placement_proto_msgTypes[13]
+	mi := &file_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1399,7 @@ func (x *EndHold) String() string {
 func (*EndHold) ProtoMessage() {}
 
 func (x *EndHold) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[13]
+	mi := &file_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1412,7 @@ func (x *EndHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndHold.ProtoReflect.Descriptor instead.
 func (*EndHold) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{13}
+	return file_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *EndHold) GetId() uint64 {
@@ -1336,7 +1432,7 @@ type FinishUpgrade struct {
 
 func (x *FinishUpgrade) Reset() {
 	*x = FinishUpgrade{}
-	mi := &file_placement_proto_msgTypes[14]
+	mi := &file_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1444,7 @@ func (x *FinishUpgrade) String() string {
 func (*FinishUpgrade) ProtoMessage() {}
 
 func (x *FinishUpgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[14]
+	mi := &file_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1457,7 @@ func (x *FinishUpgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgrade.ProtoReflect.Descriptor instead.
 func (*FinishUpgrade) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{14}
+	return file_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FinishUpgrade) GetFeatures() []string {
@@ -1382,7 +1478,7 @@ type FeatureState struct {
 
 func (x *FeatureState) Reset() {
 	*x = FeatureState{}
-	mi := &file_placement_proto_msgTypes[15]
+	mi := &file_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1490,7 @@ func (x *FeatureState) String() string {
 func (*FeatureState) ProtoMessage() {}
 
 func (x *FeatureState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[15]
+	mi := &file_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1503,7 @@ func (x *FeatureState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeatureState.ProtoReflect.Descriptor instead.
 func (*FeatureState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{15}
+	return file_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FeatureState) GetInForce() []string {
@@ -1441,7 +1537,7 @@ type SettingRecord struct {
 
 func (x *SettingRecord) Reset() {
 	*x = SettingRecord{}
-	mi := &file_placement_proto_msgTypes[16]
+	mi := &file_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +1549,7 @@ func (x *SettingRecord) String() string {
 func (*SettingRecord) ProtoMessage() {}
 
 func (x *SettingRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[16]
+	mi := &file_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +1562,7 @@ func (x *SettingRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingRecord.ProtoReflect.Descriptor instead.
 func (*SettingRecord) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{16}
+	return file_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SettingRecord) GetName() string {
@@ -1511,7 +1607,7 @@ type SequencerState struct {
 
 func (x *SequencerState) Reset() {
 	*x = SequencerState{}
-	mi := &file_placement_proto_msgTypes[17]
+	mi := &file_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1523,7 +1619,7 @@ func (x *SequencerState) String() string {
 func (*SequencerState) ProtoMessage() {}
 
 func (x *SequencerState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[17]
+	mi := &file_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1536,7 +1632,7 @@ func (x *SequencerState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerState.ProtoReflect.Descriptor instead.
 func (*SequencerState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{17}
+	return file_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SequencerState) GetEpoch() uint64 {
@@ -1590,7 +1686,7 @@ type BookCounters struct {
 
 func (x *BookCounters) Reset() {
 	*x = BookCounters{}
-	mi := &file_placement_proto_msgTypes[18]
+	mi := &file_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1602,7 +1698,7 @@ func (x *BookCounters) String() string {
 func (*BookCounters) ProtoMessage() {}
 
 func (x *BookCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[18]
+	mi := &file_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1615,7 +1711,7 @@ func (x *BookCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookCounters.ProtoReflect.Descriptor instead.
 func (*BookCounters) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{18}
+	return file_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *BookCounters) GetFloor() int64 {
@@ -1692,7 +1788,7 @@ type ExchangeRequest struct {
 
 func (x *ExchangeRequest) Reset() {
 	*x = ExchangeRequest{}
-	mi := &file_placement_proto_msgTypes[19]
+	mi := &file_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1704,7 +1800,7 @@ func (x *ExchangeRequest) String() string {
 func (*ExchangeRequest) ProtoMessage() {}
 
 func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[19]
+	mi := &file_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1717,7 +1813,7 @@ func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeRequest.ProtoReflect.Descriptor instead.
 func (*ExchangeRequest) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{19}
+	return file_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ExchangeRequest) GetNode() uint64 {
@@ -1829,7 +1925,7 @@ type ExchangeCondition struct {
 
 func (x *ExchangeCondition) Reset() {
 	*x = ExchangeCondition{}
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1841,7 +1937,7 @@ func (x *ExchangeCondition) String() string {
 func (*ExchangeCondition) ProtoMessage() {}
 
 func (x *ExchangeCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1854,7 +1950,7 @@ func (x *ExchangeCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeCondition.ProtoReflect.Descriptor instead.
 func (*ExchangeCondition) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{20}
+	return file_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExchangeCondition) GetWanted() int64 {
@@ -1884,7 +1980,7 @@ type Registration struct {
 
 func (x *Registration) Reset() {
 	*x = Registration{}
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1896,7 +1992,7 @@ func (x *Registration) String() string {
 func (*Registration) ProtoMessage() {}
 
 func (x *Registration) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1909,7 +2005,7 @@ func (x *Registration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Registration.ProtoReflect.Descriptor instead.
 func (*Registration) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{21}
+	return file_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Registration) GetRangeId() uint64 {
@@ -1975,7 +2071,7 @@ type ExchangeAnswer struct {
 
 func (x *ExchangeAnswer) Reset() {
 	*x = ExchangeAnswer{}
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1987,7 +2083,7 @@ func (x *ExchangeAnswer) String() string {
 func (*ExchangeAnswer) ProtoMessage() {}
 
 func (x *ExchangeAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2000,7 +2096,7 @@ func (x *ExchangeAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeAnswer.ProtoReflect.Descriptor instead.
 func (*ExchangeAnswer) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{22}
+	return file_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExchangeAnswer) GetRefusal() ExchangeAnswer_Refusal {
@@ -2154,7 +2250,7 @@ type SequencerActivity struct {
 
 func (x *SequencerActivity) Reset() {
 	*x = SequencerActivity{}
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2166,7 +2262,7 @@ func (x *SequencerActivity) String() string {
 func (*SequencerActivity) ProtoMessage() {}
 
 func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2179,7 +2275,7 @@ func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerActivity.ProtoReflect.Descriptor instead.
 func (*SequencerActivity) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{23}
+	return file_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SequencerActivity) GetBarrier() int64 {
@@ -2209,7 +2305,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2221,7 +2317,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2234,7 +2330,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24}
+	return file_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Standing) GetRangeId() uint64 {
@@ -2290,7 +2386,7 @@ type PlacementCall struct {
 
 func (x *PlacementCall) Reset() {
 	*x = PlacementCall{}
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2302,7 +2398,7 @@ func (x *PlacementCall) String() string {
 func (*PlacementCall) ProtoMessage() {}
 
 func (x *PlacementCall) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2315,7 +2411,7 @@ func (x *PlacementCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementCall.ProtoReflect.Descriptor instead.
 func (*PlacementCall) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{25}
+	return file_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PlacementCall) GetKind() isPlacementCall_Kind {
@@ -2666,7 +2762,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2678,7 +2774,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2691,7 +2787,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{26}
+	return file_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NodeReport) GetNode() uint64 {
@@ -2900,7 +2996,7 @@ type NodeProblem struct {
 
 func (x *NodeProblem) Reset() {
 	*x = NodeProblem{}
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2912,7 +3008,7 @@ func (x *NodeProblem) String() string {
 func (*NodeProblem) ProtoMessage() {}
 
 func (x *NodeProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2925,7 +3021,7 @@ func (x *NodeProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeProblem.ProtoReflect.Descriptor instead.
 func (*NodeProblem) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{27}
+	return file_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *NodeProblem) GetKind() string {
@@ -2997,7 +3093,7 @@ type DiskReport struct {
 
 func (x *DiskReport) Reset() {
 	*x = DiskReport{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3009,7 +3105,7 @@ func (x *DiskReport) String() string {
 func (*DiskReport) ProtoMessage() {}
 
 func (x *DiskReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3022,7 +3118,7 @@ func (x *DiskReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskReport.ProtoReflect.Descriptor instead.
 func (*DiskReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DiskReport) GetReadUs() int64 {
@@ -3067,7 +3163,7 @@ type FailedReplica struct {
 
 func (x *FailedReplica) Reset() {
 	*x = FailedReplica{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3079,7 +3175,7 @@ func (x *FailedReplica) String() string {
 func (*FailedReplica) ProtoMessage() {}
 
 func (x *FailedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3092,7 +3188,7 @@ func (x *FailedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedReplica.ProtoReflect.Descriptor instead.
 func (*FailedReplica) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FailedReplica) GetRangeId() uint64 {
@@ -3144,7 +3240,7 @@ type LinkReport struct {
 
 func (x *LinkReport) Reset() {
 	*x = LinkReport{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3156,7 +3252,7 @@ func (x *LinkReport) String() string {
 func (*LinkReport) ProtoMessage() {}
 
 func (x *LinkReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3169,7 +3265,7 @@ func (x *LinkReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
 func (*LinkReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LinkReport) GetNode() uint64 {
@@ -3225,7 +3321,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3237,7 +3333,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3250,7 +3346,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -3330,7 +3426,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3342,7 +3438,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3355,7 +3451,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -3411,7 +3507,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3423,7 +3519,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3436,7 +3532,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -3509,7 +3605,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3521,7 +3617,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3534,7 +3630,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -3599,7 +3695,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3611,7 +3707,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3624,7 +3720,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -3774,7 +3870,7 @@ type RangeReport struct {
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3786,7 +3882,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3799,7 +3895,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -3953,7 +4049,7 @@ type Division struct {
 
 func (x *Division) Reset() {
 	*x = Division{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3965,7 +4061,7 @@ func (x *Division) String() string {
 func (*Division) ProtoMessage() {}
 
 func (x *Division) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3978,7 +4074,7 @@ func (x *Division) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Division.ProtoReflect.Descriptor instead.
 func (*Division) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Division) GetKeys() [][]byte {
@@ -4018,7 +4114,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4030,7 +4126,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4043,7 +4139,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{38}
+	return file_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -4155,7 +4251,7 @@ type RuleQuery struct {
 
 func (x *RuleQuery) Reset() {
 	*x = RuleQuery{}
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4167,7 +4263,7 @@ func (x *RuleQuery) String() string {
 func (*RuleQuery) ProtoMessage() {}
 
 func (x *RuleQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4180,7 +4276,7 @@ func (x *RuleQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleQuery.ProtoReflect.Descriptor instead.
 func (*RuleQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{39}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RuleQuery) GetSuppose() []*SettingRecord {
@@ -4201,7 +4297,7 @@ type RuleReport struct {
 
 func (x *RuleReport) Reset() {
 	*x = RuleReport{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4213,7 +4309,7 @@ func (x *RuleReport) String() string {
 func (*RuleReport) ProtoMessage() {}
 
 func (x *RuleReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4226,7 +4322,7 @@ func (x *RuleReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleReport.ProtoReflect.Descriptor instead.
 func (*RuleReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RuleReport) GetRules() []*RuleStatus {
@@ -4274,7 +4370,7 @@ type RuleStatus struct {
 
 func (x *RuleStatus) Reset() {
 	*x = RuleStatus{}
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4286,7 +4382,7 @@ func (x *RuleStatus) String() string {
 func (*RuleStatus) ProtoMessage() {}
 
 func (x *RuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4299,7 +4395,7 @@ func (x *RuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleStatus.ProtoReflect.Descriptor instead.
 func (*RuleStatus) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{41}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RuleStatus) GetPrefix() string {
@@ -4432,6 +4528,7 @@ type PlanReply struct {
 	FaultToleranceAfter *FaultTolerance        `protobuf:"bytes,51,opt,name=fault_tolerance_after,json=faultToleranceAfter,proto3" json:"fault_tolerance_after,omitempty"` // once all that was supposed is carried out; absent: nothing was supposed
 	Rebalancing         *Rebalancing           `protobuf:"bytes,52,opt,name=rebalancing,proto3" json:"rebalancing,omitempty"`                                              // absent: the cluster is at rest
 	Shortfall           string                 `protobuf:"bytes,53,opt,name=shortfall,proto3" json:"shortfall,omitempty"`                                                  // why the data would not fit after what was supposed, and the remedy; empty: it fits
+	Verdict             *NodeVerdict           `protobuf:"bytes,54,opt,name=verdict,proto3" json:"verdict,omitempty"`                                                      // Admin.Plan only: on the state in PlanQuery.suppose; 0.8.0 does not set it
 	History             *BalanceHistory        `protobuf:"bytes,90,opt,name=history,proto3" json:"history,omitempty"`                                                      // the answer to PlanQuery.history; 0.6.0 does not set it
 	RangeLimit          *RangeLimit            `protobuf:"bytes,110,opt,name=range_limit,json=rangeLimit,proto3" json:"range_limit,omitempty"`                             // 0.6.0 does not set it
 	AuditCopied         []uint64               `protobuf:"varint,130,rep,packed,name=audit_copied,json=auditCopied,proto3" json:"audit_copied,omitempty"`                  // the nodes that this leader has removed after a final copy of their audit files
@@ -4441,7 +4538,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4453,7 +4550,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4466,7 +4563,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{42}
+	return file_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PlanReply) GetRules() *RuleReport {
@@ -4630,6 +4727,13 @@ func (x *PlanReply) GetShortfall() string {
 	return ""
 }
 
+func (x *PlanReply) GetVerdict() *NodeVerdict {
+	if x != nil {
+		return x.Verdict
+	}
+	return nil
+}
+
 func (x *PlanReply) GetHistory() *BalanceHistory {
 	if x != nil {
 		return x.History
@@ -4664,7 +4768,7 @@ type RangeLimit struct {
 
 func (x *RangeLimit) Reset() {
 	*x = RangeLimit{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4676,7 +4780,7 @@ func (x *RangeLimit) String() string {
 func (*RangeLimit) ProtoMessage() {}
 
 func (x *RangeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4689,7 +4793,7 @@ func (x *RangeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLimit.ProtoReflect.Descriptor instead.
 func (*RangeLimit) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RangeLimit) GetBytes() uint64 {
@@ -4736,7 +4840,7 @@ type BalanceHistory struct {
 
 func (x *BalanceHistory) Reset() {
 	*x = BalanceHistory{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4748,7 +4852,7 @@ func (x *BalanceHistory) String() string {
 func (*BalanceHistory) ProtoMessage() {}
 
 func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4761,7 +4865,7 @@ func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceHistory.ProtoReflect.Descriptor instead.
 func (*BalanceHistory) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *BalanceHistory) GetState() string {
@@ -4819,7 +4923,7 @@ type CauseTotals struct {
 
 func (x *CauseTotals) Reset() {
 	*x = CauseTotals{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4831,7 +4935,7 @@ func (x *CauseTotals) String() string {
 func (*CauseTotals) ProtoMessage() {}
 
 func (x *CauseTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4844,7 +4948,7 @@ func (x *CauseTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CauseTotals.ProtoReflect.Descriptor instead.
 func (*CauseTotals) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CauseTotals) GetCause() string {
@@ -4886,7 +4990,7 @@ type StepTotals struct {
 
 func (x *StepTotals) Reset() {
 	*x = StepTotals{}
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4898,7 +5002,7 @@ func (x *StepTotals) String() string {
 func (*StepTotals) ProtoMessage() {}
 
 func (x *StepTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4911,7 +5015,7 @@ func (x *StepTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepTotals.ProtoReflect.Descriptor instead.
 func (*StepTotals) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{46}
+	return file_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StepTotals) GetSteps() uint64 {
@@ -4954,7 +5058,7 @@ type PastChange struct {
 
 func (x *PastChange) Reset() {
 	*x = PastChange{}
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4966,7 +5070,7 @@ func (x *PastChange) String() string {
 func (*PastChange) ProtoMessage() {}
 
 func (x *PastChange) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4979,7 +5083,7 @@ func (x *PastChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastChange.ProtoReflect.Descriptor instead.
 func (*PastChange) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{47}
+	return file_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PastChange) GetTimeUnixMs() int64 {
@@ -5064,7 +5168,7 @@ type Repairs struct {
 
 func (x *Repairs) Reset() {
 	*x = Repairs{}
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5076,7 +5180,7 @@ func (x *Repairs) String() string {
 func (*Repairs) ProtoMessage() {}
 
 func (x *Repairs) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5089,7 +5193,7 @@ func (x *Repairs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repairs.ProtoReflect.Descriptor instead.
 func (*Repairs) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{48}
+	return file_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Repairs) GetActive() uint32 {
@@ -5126,7 +5230,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5138,7 +5242,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5151,7 +5255,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{49}
+	return file_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -5195,7 +5299,7 @@ type RuleTolerance struct {
 
 func (x *RuleTolerance) Reset() {
 	*x = RuleTolerance{}
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5207,7 +5311,7 @@ func (x *RuleTolerance) String() string {
 func (*RuleTolerance) ProtoMessage() {}
 
 func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5220,7 +5324,7 @@ func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleTolerance.ProtoReflect.Descriptor instead.
 func (*RuleTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{50}
+	return file_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RuleTolerance) GetPrefix() string {
@@ -5263,7 +5367,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5275,7 +5379,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5288,7 +5392,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{51}
+	return file_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -5334,7 +5438,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5346,7 +5450,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5359,7 +5463,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{52}
+	return file_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -5466,7 +5570,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5478,7 +5582,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5491,7 +5595,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{53}
+	return file_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -5599,7 +5703,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[54]
+	mi := &file_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5611,7 +5715,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[54]
+	mi := &file_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5624,7 +5728,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{54}
+	return file_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -5739,7 +5843,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[55]
+	mi := &file_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5751,7 +5855,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[55]
+	mi := &file_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5764,7 +5868,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{55}
+	return file_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -5913,7 +6017,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[56]
+	mi := &file_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5925,7 +6029,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[56]
+	mi := &file_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5938,7 +6042,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{56}
+	return file_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -6020,7 +6124,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[57]
+	mi := &file_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6032,7 +6136,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[57]
+	mi := &file_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6045,7 +6149,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{57}
+	return file_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -6349,7 +6453,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[58]
+	mi := &file_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6361,7 +6465,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[58]
+	mi := &file_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6374,7 +6478,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{58}
+	return file_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -6478,16 +6582,26 @@ const file_placement_proto_rawDesc = "" +
 	"\bfeatures\x18\t \x03(\tR\bfeatures\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf4\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\x02\n" +
 	"\fSetNodeState\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12*\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x14.pontoonpb.NodeStateR\x05state\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\x12\x16\n" +
-	"\x06others\x18\x04 \x03(\x04R\x06others\x12;\n" +
+	"\x06others\x18\x04 \x03(\x04R\x06others\x12\x1f\n" +
+	"\vbest_effort\x18\x06 \x01(\bR\n" +
+	"bestEffort\x12;\n" +
 	"\x06labels\x18\x05 \x03(\v2#.pontoonpb.SetNodeState.LabelsEntryR\x06labels\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x88\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc0\x01\n" +
+	"\vNodeVerdict\x12\x18\n" +
+	"\aeffects\x18\x01 \x03(\tR\aeffects\x12\x18\n" +
+	"\arefusal\x18\x02 \x01(\tR\arefusal\x12\x1a\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12\x18\n" +
+	"\aleaders\x18\x04 \x01(\rR\aleaders\x12 \n" +
+	"\fsafe_to_stop\x18\x05 \x01(\bR\n" +
+	"safeToStop\x12%\n" +
+	"\x0eneeds_recovery\x18\x06 \x01(\bR\rneedsRecovery\"\x88\x02\n" +
 	"\tJobRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x19\n" +
@@ -6823,7 +6937,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x05unmet\x18\f \x01(\tR\x05unmet\x12\x14\n" +
 	"\x05state\x18\r \x01(\tR\x05state\x127\n" +
 	"\ttolerance\x18\x0e \x01(\v2\x19.pontoonpb.FaultToleranceR\ttolerance\x12\x16\n" +
-	"\x06strict\x18\x0f \x01(\bR\x06strict\"\xda\b\n" +
+	"\x06strict\x18\x0f \x01(\bR\x06strict\"\x8c\t\n" +
 	"\tPlanReply\x12+\n" +
 	"\x05rules\x18F \x01(\v2\x15.pontoonpb.RuleReportR\x05rules\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.pontoonpb.PlanStepR\x05steps\x12/\n" +
@@ -6850,7 +6964,8 @@ const file_placement_proto_rawDesc = "" +
 	"\x0ffault_tolerance\x182 \x01(\v2\x19.pontoonpb.FaultToleranceR\x0efaultTolerance\x12M\n" +
 	"\x15fault_tolerance_after\x183 \x01(\v2\x19.pontoonpb.FaultToleranceR\x13faultToleranceAfter\x128\n" +
 	"\vrebalancing\x184 \x01(\v2\x16.pontoonpb.RebalancingR\vrebalancing\x12\x1c\n" +
-	"\tshortfall\x185 \x01(\tR\tshortfall\x123\n" +
+	"\tshortfall\x185 \x01(\tR\tshortfall\x120\n" +
+	"\averdict\x186 \x01(\v2\x16.pontoonpb.NodeVerdictR\averdict\x123\n" +
 	"\ahistory\x18Z \x01(\v2\x19.pontoonpb.BalanceHistoryR\ahistory\x126\n" +
 	"\vrange_limit\x18n \x01(\v2\x15.pontoonpb.RangeLimitR\n" +
 	"rangeLimit\x12\"\n" +
@@ -7069,7 +7184,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -7083,71 +7198,72 @@ var file_placement_proto_goTypes = []any{
 	(*AllocateRanges)(nil),      // 9: pontoonpb.AllocateRanges
 	(*NodeRecord)(nil),          // 10: pontoonpb.NodeRecord
 	(*SetNodeState)(nil),        // 11: pontoonpb.SetNodeState
-	(*JobRecord)(nil),           // 12: pontoonpb.JobRecord
-	(*EndJob)(nil),              // 13: pontoonpb.EndJob
-	(*HoldRecord)(nil),          // 14: pontoonpb.HoldRecord
-	(*EndHold)(nil),             // 15: pontoonpb.EndHold
-	(*FinishUpgrade)(nil),       // 16: pontoonpb.FinishUpgrade
-	(*FeatureState)(nil),        // 17: pontoonpb.FeatureState
-	(*SettingRecord)(nil),       // 18: pontoonpb.SettingRecord
-	(*SequencerState)(nil),      // 19: pontoonpb.SequencerState
-	(*BookCounters)(nil),        // 20: pontoonpb.BookCounters
-	(*ExchangeRequest)(nil),     // 21: pontoonpb.ExchangeRequest
-	(*ExchangeCondition)(nil),   // 22: pontoonpb.ExchangeCondition
-	(*Registration)(nil),        // 23: pontoonpb.Registration
-	(*ExchangeAnswer)(nil),      // 24: pontoonpb.ExchangeAnswer
-	(*SequencerActivity)(nil),   // 25: pontoonpb.SequencerActivity
-	(*Standing)(nil),            // 26: pontoonpb.Standing
-	(*PlacementCall)(nil),       // 27: pontoonpb.PlacementCall
-	(*NodeReport)(nil),          // 28: pontoonpb.NodeReport
-	(*NodeProblem)(nil),         // 29: pontoonpb.NodeProblem
-	(*DiskReport)(nil),          // 30: pontoonpb.DiskReport
-	(*FailedReplica)(nil),       // 31: pontoonpb.FailedReplica
-	(*LinkReport)(nil),          // 32: pontoonpb.LinkReport
-	(*Rates)(nil),               // 33: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 34: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 35: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 36: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 37: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 38: pontoonpb.RangeReport
-	(*Division)(nil),            // 39: pontoonpb.Division
-	(*PlanQuery)(nil),           // 40: pontoonpb.PlanQuery
-	(*RuleQuery)(nil),           // 41: pontoonpb.RuleQuery
-	(*RuleReport)(nil),          // 42: pontoonpb.RuleReport
-	(*RuleStatus)(nil),          // 43: pontoonpb.RuleStatus
-	(*PlanReply)(nil),           // 44: pontoonpb.PlanReply
-	(*RangeLimit)(nil),          // 45: pontoonpb.RangeLimit
-	(*BalanceHistory)(nil),      // 46: pontoonpb.BalanceHistory
-	(*CauseTotals)(nil),         // 47: pontoonpb.CauseTotals
-	(*StepTotals)(nil),          // 48: pontoonpb.StepTotals
-	(*PastChange)(nil),          // 49: pontoonpb.PastChange
-	(*Repairs)(nil),             // 50: pontoonpb.Repairs
-	(*FaultTolerance)(nil),      // 51: pontoonpb.FaultTolerance
-	(*RuleTolerance)(nil),       // 52: pontoonpb.RuleTolerance
-	(*DomainTolerance)(nil),     // 53: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 54: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 55: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 56: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 57: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 58: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 59: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 60: pontoonpb.GossipNotice
-	nil,                         // 61: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 62: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 63: pontoonpb.SequencerActivity.LastEntry
-	nil,                         // 64: pontoonpb.PlacementReply.DivideEntry
-	(*Descriptor)(nil),          // 65: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 66: pontoonpb.AuthCommand
-	(*DecisionCommand)(nil),     // 67: pontoonpb.DecisionCommand
-	(*AuthTenant)(nil),          // 68: pontoonpb.AuthTenant
-	(*LockHolder)(nil),          // 69: pontoonpb.LockHolder
-	(*SequencerAuthority)(nil),  // 70: pontoonpb.SequencerAuthority
-	(*DecideCall)(nil),          // 71: pontoonpb.DecideCall
-	(*KeySpan)(nil),             // 72: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 73: pontoonpb.AuthDelta
-	(*Error)(nil),               // 74: pontoonpb.Error
-	(*AuthChange)(nil),          // 75: pontoonpb.AuthChange
-	(*DecideReply)(nil),         // 76: pontoonpb.DecideReply
+	(*NodeVerdict)(nil),         // 12: pontoonpb.NodeVerdict
+	(*JobRecord)(nil),           // 13: pontoonpb.JobRecord
+	(*EndJob)(nil),              // 14: pontoonpb.EndJob
+	(*HoldRecord)(nil),          // 15: pontoonpb.HoldRecord
+	(*EndHold)(nil),             // 16: pontoonpb.EndHold
+	(*FinishUpgrade)(nil),       // 17: pontoonpb.FinishUpgrade
+	(*FeatureState)(nil),        // 18: pontoonpb.FeatureState
+	(*SettingRecord)(nil),       // 19: pontoonpb.SettingRecord
+	(*SequencerState)(nil),      // 20: pontoonpb.SequencerState
+	(*BookCounters)(nil),        // 21: pontoonpb.BookCounters
+	(*ExchangeRequest)(nil),     // 22: pontoonpb.ExchangeRequest
+	(*ExchangeCondition)(nil),   // 23: pontoonpb.ExchangeCondition
+	(*Registration)(nil),        // 24: pontoonpb.Registration
+	(*ExchangeAnswer)(nil),      // 25: pontoonpb.ExchangeAnswer
+	(*SequencerActivity)(nil),   // 26: pontoonpb.SequencerActivity
+	(*Standing)(nil),            // 27: pontoonpb.Standing
+	(*PlacementCall)(nil),       // 28: pontoonpb.PlacementCall
+	(*NodeReport)(nil),          // 29: pontoonpb.NodeReport
+	(*NodeProblem)(nil),         // 30: pontoonpb.NodeProblem
+	(*DiskReport)(nil),          // 31: pontoonpb.DiskReport
+	(*FailedReplica)(nil),       // 32: pontoonpb.FailedReplica
+	(*LinkReport)(nil),          // 33: pontoonpb.LinkReport
+	(*Rates)(nil),               // 34: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 35: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 36: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 37: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 38: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 39: pontoonpb.RangeReport
+	(*Division)(nil),            // 40: pontoonpb.Division
+	(*PlanQuery)(nil),           // 41: pontoonpb.PlanQuery
+	(*RuleQuery)(nil),           // 42: pontoonpb.RuleQuery
+	(*RuleReport)(nil),          // 43: pontoonpb.RuleReport
+	(*RuleStatus)(nil),          // 44: pontoonpb.RuleStatus
+	(*PlanReply)(nil),           // 45: pontoonpb.PlanReply
+	(*RangeLimit)(nil),          // 46: pontoonpb.RangeLimit
+	(*BalanceHistory)(nil),      // 47: pontoonpb.BalanceHistory
+	(*CauseTotals)(nil),         // 48: pontoonpb.CauseTotals
+	(*StepTotals)(nil),          // 49: pontoonpb.StepTotals
+	(*PastChange)(nil),          // 50: pontoonpb.PastChange
+	(*Repairs)(nil),             // 51: pontoonpb.Repairs
+	(*FaultTolerance)(nil),      // 52: pontoonpb.FaultTolerance
+	(*RuleTolerance)(nil),       // 53: pontoonpb.RuleTolerance
+	(*DomainTolerance)(nil),     // 54: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 55: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 56: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 57: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 58: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 59: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 60: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 61: pontoonpb.GossipNotice
+	nil,                         // 62: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 63: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 64: pontoonpb.SequencerActivity.LastEntry
+	nil,                         // 65: pontoonpb.PlacementReply.DivideEntry
+	(*Descriptor)(nil),          // 66: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 67: pontoonpb.AuthCommand
+	(*DecisionCommand)(nil),     // 68: pontoonpb.DecisionCommand
+	(*AuthTenant)(nil),          // 69: pontoonpb.AuthTenant
+	(*LockHolder)(nil),          // 70: pontoonpb.LockHolder
+	(*SequencerAuthority)(nil),  // 71: pontoonpb.SequencerAuthority
+	(*DecideCall)(nil),          // 72: pontoonpb.DecideCall
+	(*KeySpan)(nil),             // 73: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 74: pontoonpb.AuthDelta
+	(*Error)(nil),               // 75: pontoonpb.Error
+	(*AuthChange)(nil),          // 76: pontoonpb.AuthChange
+	(*DecideReply)(nil),         // 77: pontoonpb.DecideReply
 }
 var file_placement_proto_depIdxs = []int32{
 	3,   // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -7155,110 +7271,111 @@ var file_placement_proto_depIdxs = []int32{
 	5,   // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,   // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	10,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	65,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	66,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	9,   // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	18,  // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
+	19,  // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	10,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
 	11,  // 9: pontoonpb.PlacementCommand.set_node_state:type_name -> pontoonpb.SetNodeState
-	12,  // 10: pontoonpb.PlacementCommand.put_job:type_name -> pontoonpb.JobRecord
-	13,  // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
-	14,  // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
-	15,  // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	66,  // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
-	16,  // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	67,  // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
+	13,  // 10: pontoonpb.PlacementCommand.put_job:type_name -> pontoonpb.JobRecord
+	14,  // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
+	15,  // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
+	16,  // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
+	67,  // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	17,  // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	68,  // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
 	7,   // 17: pontoonpb.PlacementCommand.compact_tenant:type_name -> pontoonpb.TenantFloor
 	7,   // 18: pontoonpb.TenantFloors.rows:type_name -> pontoonpb.TenantFloor
-	61,  // 19: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	62,  // 19: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,   // 20: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,   // 21: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	62,  // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
-	68,  // 23: pontoonpb.SettingRecord.tenant:type_name -> pontoonpb.AuthTenant
-	14,  // 24: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
-	23,  // 25: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
-	22,  // 26: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
-	69,  // 27: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
+	63,  // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	69,  // 23: pontoonpb.SettingRecord.tenant:type_name -> pontoonpb.AuthTenant
+	15,  // 24: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
+	24,  // 25: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
+	23,  // 26: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
+	70,  // 27: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
 	1,   // 28: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
-	26,  // 29: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	70,  // 30: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
-	25,  // 31: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	63,  // 32: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	27,  // 29: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
+	71,  // 30: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	26,  // 31: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
+	64,  // 32: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
 	6,   // 33: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
 	10,  // 34: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
 	9,   // 35: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	18,  // 36: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	65,  // 37: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	57,  // 38: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
-	28,  // 39: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
+	19,  // 36: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
+	66,  // 37: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	58,  // 38: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	29,  // 39: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
 	10,  // 40: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
 	11,  // 41: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
-	12,  // 42: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
-	13,  // 43: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	40,  // 44: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
-	14,  // 45: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
-	15,  // 46: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	66,  // 47: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
-	16,  // 48: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	71,  // 49: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
+	13,  // 42: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
+	14,  // 43: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
+	41,  // 44: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	15,  // 45: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
+	16,  // 46: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
+	67,  // 47: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	17,  // 48: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	72,  // 49: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
 	7,   // 50: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
-	38,  // 51: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	35,  // 52: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	33,  // 53: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	34,  // 54: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	32,  // 55: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	31,  // 56: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
-	30,  // 57: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
-	29,  // 58: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
-	36,  // 59: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	39,  // 60: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
+	39,  // 51: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	36,  // 52: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	34,  // 53: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	35,  // 54: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	33,  // 55: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	32,  // 56: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	31,  // 57: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
+	30,  // 58: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
+	37,  // 59: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	40,  // 60: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
 	11,  // 61: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	12,  // 62: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	41,  // 63: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	18,  // 64: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	18,  // 65: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	43,  // 66: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	51,  // 67: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
-	42,  // 68: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	55,  // 69: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	55,  // 70: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	12,  // 71: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	56,  // 72: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	55,  // 73: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	37,  // 74: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	55,  // 75: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	50,  // 76: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
-	51,  // 77: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	51,  // 78: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	54,  // 79: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	46,  // 80: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
-	45,  // 81: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
-	47,  // 82: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
-	49,  // 83: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
-	48,  // 84: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
-	48,  // 85: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
-	53,  // 86: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	52,  // 87: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	51,  // 88: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	10,  // 89: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	72,  // 90: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	10,  // 91: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	65,  // 92: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	18,  // 93: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	44,  // 94: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	12,  // 95: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	73,  // 96: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	74,  // 97: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	75,  // 98: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	37,  // 99: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	58,  // 100: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	64,  // 101: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	76,  // 102: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
-	8,   // 103: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
-	104, // [104:104] is the sub-list for method output_type
-	104, // [104:104] is the sub-list for method input_type
-	104, // [104:104] is the sub-list for extension type_name
-	104, // [104:104] is the sub-list for extension extendee
-	0,   // [0:104] is the sub-list for field type_name
+	13,  // 62: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	42,  // 63: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	19,  // 64: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	19,  // 65: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	44,  // 66: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	52,  // 67: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	43,  // 68: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	56,  // 69: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	56,  // 70: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	13,  // 71: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	57,  // 72: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	56,  // 73: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	38,  // 74: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	56,  // 75: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	51,  // 76: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	52,  // 77: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	52,  // 78: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	55,  // 79: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	12,  // 80: pontoonpb.PlanReply.verdict:type_name -> pontoonpb.NodeVerdict
+	47,  // 81: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
+	46,  // 82: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
+	48,  // 83: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
+	50,  // 84: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
+	49,  // 85: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
+	49,  // 86: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
+	54,  // 87: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	53,  // 88: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	52,  // 89: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	10,  // 90: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	73,  // 91: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	10,  // 92: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	66,  // 93: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	19,  // 94: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	45,  // 95: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	13,  // 96: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	74,  // 97: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	75,  // 98: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	76,  // 99: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	38,  // 100: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	59,  // 101: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	65,  // 102: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	77,  // 103: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
+	8,   // 104: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
+	105, // [105:105] is the sub-list for method output_type
+	105, // [105:105] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -7289,7 +7406,7 @@ func file_placement_proto_init() {
 		(*PlacementCommand_Decide)(nil),
 		(*PlacementCommand_CompactTenant)(nil),
 	}
-	file_placement_proto_msgTypes[25].OneofWrappers = []any{
+	file_placement_proto_msgTypes[26].OneofWrappers = []any{
 		(*PlacementCall_Compact)(nil),
 		(*PlacementCall_RegisterNode)(nil),
 		(*PlacementCall_AllocateRanges)(nil),
@@ -7317,7 +7434,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   63,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

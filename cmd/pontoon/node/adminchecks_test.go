@@ -84,9 +84,10 @@ func TestServerRejectsBadRequests(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		const leaving = pontoonpb.NodeState_NODE_LEAVING
 		rejected(state(nodes[0], leaving), codes.FailedPrecondition, "unreachable")
-		rejected(state(nodes[1], pontoonpb.NodeState_NODE_GONE), codes.FailedPrecondition, "is live")
-		noError(t, state(nodes[1], leaving))
-		noError(t, state(nodes[2], leaving))
+		rejected(state(nodes[1], pontoonpb.NodeState_NODE_GONE), codes.FailedPrecondition, "still live")
+		rejected(state(nodes[1], leaving), codes.FailedPrecondition, "--force")
+		o.setState(nodes[1], leaving)
+		o.setState(nodes[2], leaving)
 		rejected(state(nodes[3], leaving), codes.FailedPrecondition, "no other live node")
 	})
 }

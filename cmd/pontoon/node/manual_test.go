@@ -97,8 +97,9 @@ func (o *operated) awaitJob(resp *pontoonpb.RangeChangeResponse) {
 	})
 }
 
+// setState accepts whatever the change costs.
 func (o *operated) setState(node uint64, state pontoonpb.NodeState) {
-	checked(o.admin().NodeState(o.ctx, &pontoonpb.SetNodeState{Node: node, State: state}))
+	checked(o.admin().NodeState(o.ctx, &pontoonpb.SetNodeState{Node: node, State: state, Force: true, BestEffort: true}))
 }
 
 func wantLines(t *testing.T, resp *pontoonpb.RangeChangeResponse, want string) {

@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/nodechange"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -39,8 +40,11 @@ func (s placementAdmin) SetLabels(ctx context.Context, node ids.NodeID, labels m
 	return s.n.client.SetLabels(ctx, node, labels)
 }
 
-func (s placementAdmin) CheckRemoval(ctx context.Context, node ids.NodeID) error {
-	return s.n.members.CheckRemoval(ctx, node)
+func (s placementAdmin) Judge(
+	ctx context.Context, queries pontoonpb.AdminServer, q *pontoonpb.PlanQuery,
+) (*pontoonpb.PlanReply, error) {
+	connected := func(node ids.NodeID) bool { return node == s.n.id.Node || s.n.net.Alive(node) }
+	return nodechange.Judge{Cluster: queries, Connected: connected}.Check(ctx, q)
 }
 
 func (s placementAdmin) CheckLeaseSplit(ctx context.Context) error {

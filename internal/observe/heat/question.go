@@ -44,6 +44,9 @@ func Complete(r *pontoonpb.HeatRequest, now int64) (*pontoonpb.HeatRequest, erro
 	}
 	r.Columns = atMost(r.Columns, columnsDefault, columnsMax)
 	r.Rows = atMost(r.Rows, rowsDefault, rowsMax)
+	if r.Prefixes > 0 {
+		r.Rows = PrefixRows
+	}
 	return r, nil
 }
 

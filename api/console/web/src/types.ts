@@ -145,6 +145,14 @@ export interface HeatColumn {
 
 export type HeatKind = 'HEAT_WRITES' | 'HEAT_READS' | 'HEAT_BYTES' | 'HEAT_EVENTS'
 
+export interface HeatPrefix {
+  prefix?: string
+  per_second?: number
+  share?: number
+  peak_per_second?: number
+  peak_unix?: string
+}
+
 export interface HeatRequest {
   kind?: HeatKind
   from_unix?: string
@@ -154,6 +162,7 @@ export interface HeatRequest {
   node?: string
   columns?: number
   rows?: number
+  prefixes?: number
 }
 
 export interface HeatResponse {
@@ -161,6 +170,7 @@ export interface HeatResponse {
   columns?: HeatColumn[]
   heat?: number[]
   errors?: string[]
+  prefixes?: HeatPrefix[]
 }
 
 export interface HeatRow {
@@ -310,6 +320,15 @@ export interface NodeStanding {
 
 export type NodeState = 'NODE_UP' | 'NODE_DRAINING' | 'NODE_LEAVING' | 'NODE_GONE'
 
+export interface NodeVerdict {
+  effects?: string[]
+  refusal?: string
+  warnings?: string[]
+  leaders?: number
+  safe_to_stop?: boolean
+  needs_recovery?: boolean
+}
+
 export interface OverviewResponse {
   cluster_id?: string
   revision?: string
@@ -393,6 +412,7 @@ export interface PlanReply {
   fault_tolerance_after?: FaultTolerance
   rebalancing?: Rebalancing
   shortfall?: string
+  verdict?: NodeVerdict
   history?: BalanceHistory
   range_limit?: RangeLimit
   audit_copied?: string[]

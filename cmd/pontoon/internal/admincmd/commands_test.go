@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -195,5 +196,49 @@ func TestReplicasPreviewNamesRules(t *testing.T) {
 	const want = "Default replication factor: 3 now, 1 afterwards.\nThe rule for \"\" overrides it with 5 for all keys"
 	if got := runLine(t, "balance settings replicas=1 --dry-run", f.serve(t)); !strings.Contains(got, want) {
 		t.Errorf("no %q in\n%s", want, got)
+	}
+}
+
+// judgingCluster is a cluster of the current release, which has a verdict of its own.
+type judgingCluster struct {
+	*fakeCluster
+	refusal string
+}
+
+func (c judgingCluster) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+	p, err := c.fakeCluster.Plan(ctx, q)
+	if q.Suppose != nil {
+		p.Verdict = &pontoonpb.NodeVerdict{Refusal: c.refusal, SafeToStop: c.refusal == ""}
+	}
+	return p, err
+}
+
+// TestCommandsFollowVerdict: the server's verdict holds, even where a check by the command itself would differ.
+func TestCommandsFollowVerdict(t *testing.T) {
+	refusing := judgingCluster{newFakeCluster(), "the server knows better"}
+	addr := refusing.serveAs(t, refusing)
+	for _, line := range []string{"node drain n2", "node decommission n2", "node decommission n2 --lost"} {
+		if got := runLine(t, line+" --yes", addr); got != "pontoon: the server knows better\nexit code 1\n" {
+			t.Errorf("%s: %s", line, got)
+		}
+	}
+	allowing := judgingCluster{newFakeCluster(), ""}
+	allowing.silent = 12
+	if got := runLine(t, "node drain n2 --yes", allowing.serveAs(t, allowing)); !strings.Contains(got, "safe to stop") {
+		t.Error(got)
+	}
+}
+
+// TestDecommissionSeveralOnOldNode: a node of 0.8.0 takes one node in each request.
+func TestDecommissionSeveralOnOldNode(t *testing.T) {
+	f := newFakeCluster()
+	f.stuck = true
+	got := runLine(t, "node decommission n3 n4 --yes --no-wait", f.serve(t))
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, n := range f.nodes[2:] {
+		if n.Node.State != pontoonpb.NodeState_NODE_LEAVING {
+			t.Errorf("%s is %v after:\n%s", n.Node.Name, n.Node.State, got)
+		}
 	}
 }

@@ -198,7 +198,13 @@ func (f *fakeCluster) RangeShow(_ context.Context, r *pontoonpb.RangeShowRequest
 	defer f.mu.Unlock()
 	if r.RangeId == 1 {
 		d := &pontoonpb.Descriptor{Id: 1, Replicas: f.ranges[0].Range.Replicas}
-		return &pontoonpb.RangeShowResponse{Range: &pontoonpb.RangeInfo{Range: d, Leader: 10, Term: 2, Keys: -1}}, nil
+		info := &pontoonpb.RangeInfo{Range: d, Leader: 10, Term: 2, Keys: -1}
+		for _, rep := range d.Replicas {
+			if rep.Node != f.silent {
+				info.Replicas = append(info.Replicas, &pontoonpb.ReplicaStatus{Node: rep.Node, Replica: rep.Replica, Leader: 10, Term: 2})
+			}
+		}
+		return &pontoonpb.RangeShowResponse{Range: info}, nil
 	}
 	i := f.find(r.RangeId, keyOrLease(r.Key, r.Lease))
 	if i < 0 {
@@ -462,9 +468,13 @@ func (f *fakeCluster) shift(r *pontoonpb.RangeInfo, from, to uint64) bool {
 	return false
 }
 
+// NodeState is that of 0.8.0, which checks no drain and takes one node at a time. Its previews have no verdict either.
 func (f *fakeCluster) NodeState(_ context.Context, s *pontoonpb.SetNodeState) (*pontoonpb.Recorded, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if len(s.Others) > 0 {
+		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: others is only for previews")
+	}
 	for _, n := range f.nodes {
 		if n.Node.Id == s.Node {
 			n.Node.State = s.State

@@ -1,12 +1,10 @@
 package admincmd
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -24,9 +22,6 @@ import (
 // heatKinds are the values of --by, in the order of pontoonpb.HeatKind.
 var heatKinds = []string{"writes", "reads", "bytes", "events"}
 
-// heatRows is the number of key spans from which prefixes are inferred.
-const heatRows = 1000
-
 const noHeat = "no data for that time window: nodes record prefixes once a minute; pontoon top ranges shows the current load"
 
 func newTopPrefixesCommand() *cobra.Command {
@@ -35,6 +30,7 @@ func newTopPrefixesCommand() *cobra.Command {
 		since      time.Duration
 		prefix, by string
 		most       int
+		depth      int
 		tenant     cli.TenantFlag
 	)
 	cmd := &cobra.Command{
@@ -42,6 +38,7 @@ func newTopPrefixesCommand() *cobra.Command {
 		Short: "List the busiest key prefixes over recent hours or days",
 		Example: `  pontoon top prefixes
   pontoon top prefixes --since 24h --by reads --prefix /registry/
+  pontoon top prefixes --depth 1              # by top-level directory
   pontoon top prefixes --by events            # events sent to watchers`,
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -52,6 +49,8 @@ func newTopPrefixesCommand() *cobra.Command {
 				return &cli.UsageError{Err: fmt.Errorf("invalid --by %q: expected one of %s", by, strings.Join(heatKinds, ", "))}
 			case since < 2*time.Minute || most < 1:
 				return &cli.UsageError{Err: errors.New("--since must be at least 2m, and --limit at least 1")}
+			case depth < 0:
+				return &cli.UsageError{Err: fmt.Errorf("invalid --depth %d: expected a number of levels, or 0 for all", depth)}
 			}
 			if err := tenant.Check(prefix != ""); err != nil {
 				return err
@@ -62,7 +61,7 @@ func newTopPrefixesCommand() *cobra.Command {
 					return nil, err
 				}
 				req := &pontoonpb.HeatRequest{
-					Kind: pontoonpb.HeatKind(kind), FromUnix: time.Now().Add(-since).Unix(), Rows: heatRows,
+					Kind: pontoonpb.HeatKind(kind), FromUnix: time.Now().Add(-since).Unix(), Rows: heat.PrefixRows,
 				}
 				if prefix != "" {
 					req.Key, req.RangeEnd = []byte(prefix), []byte(clientv3.GetPrefixRangeEnd(prefix))
@@ -71,7 +70,7 @@ func newTopPrefixesCommand() *cobra.Command {
 				if err != nil {
 					return nil, err
 				}
-				return busiest(resp, by, prefix, most), nil
+				return busiest(resp, by, prefix, depth, most), nil
 			})
 		},
 	}
@@ -82,6 +81,7 @@ func newTopPrefixesCommand() *cobra.Command {
 	tenant.Register(cmd, "count only the keys of this tenant")
 	cmd.Flags().StringVar(&by, "by", heatKinds[0], "metric to sort by: "+strings.Join(heatKinds, ", "))
 	cmd.Flags().IntVarP(&most, "limit", "n", 20, "maximum number of prefixes to list")
+	cmd.Flags().IntVar(&depth, "depth", 0, "add up the prefixes that are more than this many directory levels below --prefix (0: no limit)")
 	cli.Complete(cmd, "by", heatKinds...)
 	return cmd
 }
@@ -106,53 +106,27 @@ type busyPrefixes struct {
 
 func (b *busyPrefixes) Warnings() []string { return b.Errors }
 
-// busiest adds up the rows of each prefix. within is the prefix that was asked for.
-func busiest(resp *pontoonpb.HeatResponse, by, within string, most int) *busyPrefixes {
+// busiest returns the first prefixes of heat.Busiest, as they are printed.
+func busiest(resp *pontoonpb.HeatResponse, by, within string, depth, most int) *busyPrefixes {
 	out := &busyPrefixes{By: by, Prefixes: []busyPrefix{}, Errors: resp.Errors}
-	n, seconds, all := len(resp.Columns), 0.0, 0.0
+	n := len(resp.Columns)
 	if n == 0 {
 		return out
 	}
 	out.From, out.To = time.Unix(resp.Columns[0].FromUnix, 0), time.Unix(resp.Columns[n-1].ToUnix, 0)
-	sums := map[string][]float64{} // by prefix: per second, for each column
-	for i, prefix := range heat.Prefixes(resp, within) {
-		if sums[prefix] == nil {
-			sums[prefix] = make([]float64, n)
-		}
-		for c, v := range resp.Heat[i*n : (i+1)*n] {
-			sums[prefix][c] += max(float64(v), 0)
-		}
-	}
-	for c, col := range resp.Columns {
-		if resp.Heat[c] >= 0 {
-			seconds += float64(col.ToUnix - col.FromUnix)
-		}
-	}
-	if seconds == 0 {
+	if heat.KnownSeconds(resp) == 0 {
 		out.Errors = append(out.Errors, noHeat)
 	}
-	for _, prefix := range slices.Sorted(maps.Keys(sums)) {
-		p := busyPrefix{Prefix: prefix}
-		if !utf8.ValidString(prefix) {
-			p.Base64 = []byte(prefix)
+	all := heat.Busiest(resp, within, depth)
+	for _, p := range all[:min(most, len(all))] {
+		view := busyPrefix{
+			Prefix: string(p.Prefix), PerSecond: p.PerSecond, Share: p.Share, Peak: p.PeakPerSecond, PeakAt: time.Unix(p.PeakUnix, 0),
 		}
-		for c, v := range sums[prefix] {
-			p.PerSecond += v * float64(resp.Columns[c].ToUnix-resp.Columns[c].FromUnix) / max(seconds, 1)
-			if v > p.Peak {
-				p.Peak, p.PeakAt = v, time.Unix(resp.Columns[c].FromUnix, 0)
-			}
+		if !utf8.Valid(p.Prefix) {
+			view.Base64 = p.Prefix
 		}
-		if all += p.PerSecond; p.PerSecond > 0 {
-			out.Prefixes = append(out.Prefixes, p)
-		}
+		out.Prefixes = append(out.Prefixes, view)
 	}
-	for i := range out.Prefixes {
-		out.Prefixes[i].Share = out.Prefixes[i].PerSecond / all
-	}
-	slices.SortStableFunc(out.Prefixes, func(x, y busyPrefix) int {
-		return cmp.Compare(y.PerSecond, x.PerSecond)
-	})
-	out.Prefixes = out.Prefixes[:min(most, len(out.Prefixes))]
 	return out
 }
 

@@ -14,7 +14,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/overview/nodestate"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 func newNodeCommand() *cobra.Command {
@@ -301,30 +300,7 @@ nothing is changed and the exit code is 1.`,
 				if err != nil {
 					return err
 				}
-				name := a.NodeName(n.Node.Id)
-				if !o.NoWait { // with --no-wait, the command does not promise that the node may be stopped
-					if _, err := mayRestart(ctx, a, n.Node.Id); err != nil {
-						return fmt.Errorf("%w. Nothing was changed; use --no-wait to move the leaders anyway", err)
-					}
-				}
-				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_DRAINING); !ok {
-					return err
-				}
-				if o.NoWait {
-					return nil
-				}
-				if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return drained(ctx, a, n) }); err != nil {
-					return err
-				}
-				note, err := mayRestart(ctx, a, n.Node.Id) // other nodes may have stopped meanwhile
-				if err != nil {
-					return fmt.Errorf("%w. The node is drained; run pontoon node undrain %s to return it to service", err, name)
-				}
-				fmt.Fprintf(cmd.OutOrStdout(), "%s is drained and safe to stop. Run pontoon node undrain %s to return it to service.\n", name, name)
-				if note != "" {
-					fmt.Fprintln(cmd.OutOrStdout(), note)
-				}
-				return nil
+				return drain(ctx, &o, cmd, a, n)
 			})
 		},
 	}
@@ -333,59 +309,49 @@ nothing is changed and the exit code is 1.`,
 	return cmd
 }
 
-// wantState describes the effect of a new state for a node, and sets the state if the operator agrees. It reports
-// whether the state was set.
-func wantState(
-	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, n *pontoonpb.NodeStanding, state pontoonpb.NodeState,
-) (bool, error) {
-	if n.Node.State == pontoonpb.NodeState_NODE_GONE {
-		return false, fmt.Errorf("%s has been removed from the cluster; see pontoon node list", a.NodeName(n.Node.Id))
+func drain(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, n *pontoonpb.NodeStanding) error {
+	// With --no-wait, the command does not promise that the node may be stopped.
+	set := &pontoonpb.SetNodeState{Node: n.Node.Id, State: pontoonpb.NodeState_NODE_DRAINING, BestEffort: o.NoWait}
+	if verdict, err := changeNodes(ctx, o, cmd, a, set); verdict == nil || o.NoWait {
+		return err
 	}
-	set := &pontoonpb.SetNodeState{Node: n.Node.Id, State: state}
-	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{Suppose: set})
+	var verdict *pontoonpb.NodeVerdict
+	err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) {
+		stage, err := drained(ctx, a, n)
+		if err != nil || !stage.Done {
+			return stage, err
+		}
+		if verdict, err = checkNodes(ctx, a, set); err != nil { // other nodes may have stopped meanwhile
+			return cli.Stage{}, err
+		}
+		if verdict.Refusal == "" && !verdict.SafeToStop {
+			return leftOver(max(verdict.Leaders, 1), n.Leaders, "range", "to transfer"), nil
+		}
+		return stage, nil
+	})
 	if err != nil {
-		return false, err
+		return err
 	}
-	printLines(cmd.OutOrStdout(), p.Says...)
-	if ok, err := o.Agreed(cmd); !ok {
-		return false, err
+	if verdict.SafeToStop {
+		fmt.Fprintf(cmd.OutOrStdout(), "%s is drained and safe to stop. Run pontoon node undrain %[1]s to return it to service.\n",
+			a.NodeName(n.Node.Id))
 	}
-	_, err = a.NodeState(ctx, set)
-	return err == nil, err
+	return conclude(cmd.OutOrStdout(), verdict)
 }
 
-// drained returns how far a node has handed over its leaderships, and the sequencer if it has it. was is the
-// node's state at the beginning.
+// drained returns how many of its leaderships a node has transferred, by the reports that placement has. That is cheaper
+// to poll than a verdict. was is the node's state at the beginning.
 func drained(ctx context.Context, a *cli.Conn, was *pontoonpb.NodeStanding) (cli.Stage, error) {
 	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
 	if err != nil {
 		return cli.Stage{}, err
 	}
 	now := standingOf(p, was.Node.Id)
+	if now.GetNode().GetState() == pontoonpb.NodeState_NODE_UP {
+		return cli.Stage{}, fmt.Errorf("the drain was canceled: %s was returned to service", a.NodeName(was.Node.Id))
+	}
 	if now.GetLeaders() > 0 {
 		return leftOver(now.GetLeaders(), was.Leaders, "range", "to transfer"), nil
-	}
-	// Placement knows leaders from reports. If placement itself has just moved, it has no reports yet. So the
-	// replicas are asked as well.
-	ranges, err := a.RangeList(ctx, &pontoonpb.RangeListRequest{})
-	if err != nil {
-		return cli.Stage{}, err
-	}
-	led := uint32(0)
-	for _, r := range ranges.Ranges {
-		if r.Leader == was.Node.Id {
-			led++
-		}
-	}
-	if led > 0 {
-		return leftOver(led, was.Leaders, "range", "to transfer"), nil
-	}
-	st, err := a.Maintenance.Status(ctx, &pb.StatusRequest{})
-	if err != nil {
-		return cli.Stage{}, err
-	}
-	if st.Leader == was.Node.Id {
-		return cli.Stage{Share: 0.95, Text: "moving the sequencer"}, nil
 	}
 	return cli.Stage{Share: 1, Text: "all leaders transferred", Done: true}, nil
 }
@@ -418,7 +384,8 @@ func newNodeUndrainCommand() *cobra.Command {
 					}
 					return nil
 				}
-				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_UP); !ok {
+				set := &pontoonpb.SetNodeState{Node: n.Node.Id, State: pontoonpb.NodeState_NODE_UP}
+				if verdict, err := changeNodes(ctx, &o, cmd, a, set); verdict == nil {
 					return err
 				}
 				if n.Live {

@@ -1,20 +1,14 @@
 package admincmd
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
-	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -73,8 +67,6 @@ type removal struct {
 	out   io.Writer
 	nodes []*pontoonpb.NodeStanding
 	ids   []uint64
-	// all are the nodes of the cluster.
-	all []*pontoonpb.NodeStanding
 	// auditCopied has the nodes whose audit files a placement leader has confirmed to be copied.
 	auditCopied map[uint64]bool
 }
@@ -83,14 +75,14 @@ type removal struct {
 func newRemoval(ctx context.Context, a *cli.Conn, out io.Writer, args []string) (*removal, error) {
 	r := &removal{a: a, out: out, auditCopied: map[uint64]bool{}}
 	for _, arg := range args {
-		n, p, err := getStanding(ctx, a, arg)
+		n, _, err := getStanding(ctx, a, arg)
 		switch {
 		case err != nil:
 			return nil, err
 		case n.Node.State == pontoonpb.NodeState_NODE_GONE:
 			printLines(out, a.NodeName(n.Node.Id)+" has already been removed from the cluster.")
 		case !slices.Contains(r.ids, n.Node.Id):
-			r.nodes, r.ids, r.all = append(r.nodes, n), append(r.ids, n.Node.Id), p.Nodes
+			r.nodes, r.ids = append(r.nodes, n), append(r.ids, n.Node.Id)
 		}
 	}
 	return r, nil
@@ -112,90 +104,25 @@ func (r *removal) pick(one, several string) string {
 	return several
 }
 
-// stuckFor is how long a replica must have no target node before a decommission is rejected. A new placement leader or
-// node may not have its reports yet.
-const stuckFor = 3 * time.Second
-
-// preview prints and returns the effect of giving all nodes a state. While some replicas could not leave them, it
-// retries for up to patience.
-func (r *removal) preview(ctx context.Context, state pontoonpb.NodeState, patience time.Duration) (*pontoonpb.PlanReply, error) {
-	set := &pontoonpb.SetNodeState{Node: r.ids[0], State: state, Others: r.ids[1:]}
-	for began := time.Now(); ; {
-		p, err := r.a.QueryPlan(ctx, &pontoonpb.PlanQuery{Suppose: set})
-		switch {
-		case err != nil:
-			return nil, err
-		case (len(p.Stuck) > 0 || p.Shortfall != "") && time.Since(began) < patience && clock.Sleep(ctx, patience/10):
-			continue
-		}
-		printLines(r.out, p.Says...)
-		if note := factorNote(r.all, set, p.GetFaultTolerance().GetRules()); note != "" {
-			printLines(r.out, note)
-		}
-		return p, nil
-	}
-}
-
-func (r *removal) setState(ctx context.Context, state pontoonpb.NodeState, force bool) error {
-	for i, id := range r.ids {
-		if _, err := r.a.NodeState(ctx, &pontoonpb.SetNodeState{Node: id, State: state, Force: force}); err != nil {
-			if i > 0 {
-				printLines(r.out, "The nodes before "+r.a.NodeName(id)+" are being removed; run the command again for the others.")
-			}
-			return err
-		}
-	}
-	return nil
+// request asks for a state of all nodes.
+func (r *removal) request(state pontoonpb.NodeState, force bool) *pontoonpb.SetNodeState {
+	return &pontoonpb.SetNodeState{Node: r.ids[0], Others: r.ids[1:], State: state, Force: force}
 }
 
 func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, force bool) error {
-	var replicas uint32
-	for _, n := range r.nodes {
-		if !n.Live {
-			return fmt.Errorf("%s has been unreachable for %s: restart it, or pass --lost if it has failed permanently",
-				r.a.NodeName(n.Node.Id), humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond))
-		}
-		replicas += n.Replicas
-	}
-	if !slices.ContainsFunc(r.all, func(n *pontoonpb.NodeStanding) bool {
-		return n.Live && n.GetNode().GetState() < pontoonpb.NodeState_NODE_LEAVING && !ids.IsLearner(n.GetNode().GetLabels()) &&
-			!slices.Contains(r.ids, n.GetNode().GetId())
-	}) {
-		return fmt.Errorf("cannot decommission %s: no other live node would remain; add one first", r.names())
-	}
-	patience := stuckFor
-	if o.NoWait {
-		patience = 0
-	}
-	p, err := r.preview(ctx, pontoonpb.NodeState_NODE_LEAVING, patience)
-	if err != nil {
-		return err
-	}
-	settings, err := r.a.SettingValues(ctx, cli.ToChange)
-	if err != nil {
-		return err
-	}
-	if err := checkReplicasKept(p, r.ids, settings); err != nil && !force {
-		return fmt.Errorf("cannot decommission %s: %w", r.names(), err)
-	}
-	if p.Shortfall != "" && !o.NoWait {
-		return fmt.Errorf("cannot decommission %s: %s. Nothing was changed; use --no-wait to move what fits",
-			r.names(), term.Printable(p.Shortfall))
-	}
-	if stuck := p.Stuck; len(stuck) > 0 && !o.NoWait {
-		return fmt.Errorf("cannot move the replica of range %d off %s: %s. Nothing was changed; use --no-wait to start anyway",
-			stuck[0].RangeId, r.a.NodeName(stuck[0].Node), cmp.Or(stuck[0].Reason, "no other node can take it"))
-	}
-	if ok, err := o.Agreed(cmd); !ok {
-		return err
-	}
-	if err := r.setState(ctx, pontoonpb.NodeState_NODE_LEAVING, false); err != nil {
+	set := r.request(pontoonpb.NodeState_NODE_LEAVING, force)
+	set.BestEffort = o.NoWait
+	if verdict, err := changeNodes(ctx, o, cmd, r.a, set); verdict == nil {
 		return err
 	}
 	if o.NoWait {
 		printLines(r.out, fmt.Sprintf("Decommissioning continues in the background. Once %s has no replicas, it is removed and can be stopped.",
 			r.pick(r.names(), "a node")))
 		return nil
+	}
+	var replicas uint32
+	for _, n := range r.nodes {
+		replicas += n.Replicas
 	}
 	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return r.emptied(ctx, replicas) }); err != nil {
 		return err
@@ -255,36 +182,12 @@ func (r *removal) emptied(ctx context.Context, first uint32) (cli.Stage, error) 
 
 // declareLost removes the nodes without waiting for their replicas to move.
 func (r *removal) declareLost(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, force bool) error {
-	s, err := takeSurvey(ctx, r.a)
-	if err != nil {
-		return err
-	}
-	var stranded []uint64
-	for _, n := range r.nodes {
-		if n.Live {
-			return fmt.Errorf("%s is still live: decommission it without --lost", r.a.NodeName(n.Node.Id))
-		}
-		stranded = append(stranded, s.needing(n.Node.Id)...)
-	}
-	if stranded = slices.Compact(slices.Sorted(slices.Values(stranded))); len(stranded) > 0 {
-		text := fmt.Sprintf("without %s, %s (%s)", r.names(), noMajority(stranded), someIDs(stranded))
-		if !force {
-			return fmt.Errorf("%s, and the removal would make the outage permanent: start the unreachable nodes; if they are lost, "+
-				"run pontoon range recover; --force removes %s anyway", text, r.pick("the node", "the nodes"))
-		}
-		printLines(r.out, "Warning: "+text+". The removal can make this outage permanent.")
-	}
-	if _, err := r.preview(ctx, pontoonpb.NodeState_NODE_GONE, 0); err != nil {
-		return err
-	}
-	if ok, err := o.Agreed(cmd); !ok {
-		return err
-	}
-	if err := r.setState(ctx, pontoonpb.NodeState_NODE_GONE, force); err != nil {
+	verdict, err := changeNodes(ctx, o, cmd, r.a, r.request(pontoonpb.NodeState_NODE_GONE, force))
+	if verdict == nil {
 		return err
 	}
 	next := "Run pontoon cluster status to see when all ranges are fully replicated."
-	if len(stranded) > 0 {
+	if verdict.NeedsRecovery {
 		next = "Run pontoon range recover to rebuild the ranges that lost quorum."
 	}
 	printLines(r.out, r.names()+r.pick(" was", " were")+" removed from the cluster. "+next)

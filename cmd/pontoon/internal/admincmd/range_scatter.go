@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cluster/nodechange"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -110,8 +111,8 @@ func presplit(
 	if err != nil {
 		return err
 	}
-	if lost := (&survey{ranges: list.Ranges}).lost(); len(lost) > 0 {
-		return fmt.Errorf("cannot split the prefix: %s (%s); see pontoon cluster status", noMajority(lost), someIDs(lost))
+	if outage := nodechange.Outage(list.Ranges); outage != "" {
+		return fmt.Errorf("cannot split the prefix: %s; see pontoon cluster status", outage)
 	}
 	fmt.Fprintf(out, "The prefix %q will be split into %d ranges, at keys from %q to %q. They stay split for %s.\n",
 		prefix, len(keys)+1, keys[0], keys[len(keys)-1], humanize.Duration(keep))

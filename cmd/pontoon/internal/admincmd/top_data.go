@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/observe/heat"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -228,12 +229,12 @@ func topPrefixes(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([
 	found := map[string]*row{}
 	for i, kind := range kinds {
 		resp, err := a.Heat(ctx, &pontoonpb.HeatRequest{
-			Kind: kind, FromUnix: time.Now().Add(-heatFor).Unix(), Rows: heatRows,
+			Kind: kind, FromUnix: time.Now().Add(-heatFor).Unix(), Rows: heat.PrefixRows,
 		})
 		if err != nil {
 			return nil, err
 		}
-		for _, p := range busiest(resp, "", "", heatRows).Prefixes {
+		for _, p := range busiest(resp, "", "", 0, heat.PrefixRows).Prefixes {
 			what := strconv.Quote(p.Prefix)
 			if !matches(filter, what) {
 				continue

@@ -22,7 +22,7 @@ func TestHeatBehindKey(t *testing.T) {
 		Columns: []*pontoonpb.HeatColumn{{FromUnix: 0, ToUnix: 60}}, Heat: []float32{1, 2, 0},
 		Rows: []*pontoonpb.HeatRow{{Start: []byte("greeting\x00")}, {Start: []byte("greeting1")}, {Start: []byte("greeting2")}},
 	}
-	if got := busiest(resp, "writes", "greet", 9).Prefixes; len(got) != 1 || got[0].Prefix != "greeting" {
+	if got := busiest(resp, "writes", "greet", 0, 9).Prefixes; len(got) != 1 || got[0].Prefix != "greeting" {
 		t.Errorf("%+v", got)
 	}
 }

@@ -1,9 +1,11 @@
-package admincmd
+package nodechange
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -13,22 +15,82 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
+// checkDecommission judges whether the other nodes can take over all replicas.
+func (c *change) checkDecommission(ctx context.Context) error {
+	for _, n := range c.nodes {
+		if !n.Live {
+			silent := humanize.Duration(time.Duration(n.SilentMs) * time.Millisecond)
+			c.reject(fmt.Sprintf("%s has been unreachable for %s: restart it, or pass --lost if it has failed permanently",
+				c.name(n.Node.Id), silent), 0)
+			return nil
+		}
+	}
+	leaving := c.named()
+	cannot := "cannot decommission " + c.names(leaving) + ": "
+	if _, live := countStaying(c.preview, leaving); live == 0 {
+		c.reject(cannot+"no other live node would remain; add one first", 0)
+		return nil
+	}
+	c.noteFactor()
+	if !c.request.Force {
+		settings, err := c.settings(ctx)
+		if err != nil {
+			return err
+		}
+		if err := checkReplicasKept(c.preview, leaving, settings); err != nil {
+			c.refuse(cannot+err.Error(), 0)
+		}
+	}
+	if c.request.BestEffort {
+		return nil // the effects already say what cannot move
+	}
+	if shortfall := c.preview.Shortfall; shortfall != "" {
+		c.refuse(cannot+shortfall+". Nothing was changed; use --no-wait to move what fits", settleTime)
+	}
+	if len(c.preview.Stuck) > 0 {
+		stuck := c.preview.Stuck[0]
+		c.refuse(fmt.Sprintf("cannot move the replica of range %d off %s: %s. Nothing was changed; use --no-wait to start anyway",
+			stuck.RangeId, c.name(stuck.Node), cmp.Or(stuck.Reason, "no other node can take it")), settleTime)
+	}
+	return nil
+}
+
+// settings returns the current cluster settings by name.
+func (c *change) settings(ctx context.Context) (map[string][]byte, error) {
+	resp, err := c.Cluster.Settings(ctx, &pontoonpb.SettingsRequest{Linearizable: true})
+	if err != nil {
+		return nil, err
+	}
+	values := map[string][]byte{}
+	for _, s := range resp.Settings {
+		values[s.Name] = s.Value
+	}
+	return values, nil
+}
+
+// countStaying counts the voting nodes that remain after a decommission, and the live ones among them.
+func countStaying(preview *pontoonpb.PlanReply, leaving []uint64) (staying, live int) {
+	for _, s := range preview.GetNodes() {
+		n := s.GetNode()
+		leaves := n.GetState() >= pontoonpb.NodeState_NODE_LEAVING || slices.Contains(leaving, n.GetId())
+		if leaves || ids.IsLearner(n.GetLabels()) {
+			continue
+		}
+		staying++
+		if s.Live {
+			live++
+		}
+	}
+	return staying, live
+}
+
 // checkReplicasKept returns an error if a decommission would cost keys the replicas that a rule or the replicas setting
 // asks for. The default factor may shrink with the cluster, but not because some of the remaining nodes are down.
 func checkReplicasKept(preview *pontoonpb.PlanReply, leaving []uint64, settings map[string][]byte) error {
-	staying, live := 0, 0
-	for _, s := range preview.GetNodes() {
-		if n := s.GetNode(); n.GetState() < pontoonpb.NodeState_NODE_LEAVING && !ids.IsLearner(n.GetLabels()) &&
-			!slices.Contains(leaving, n.GetId()) {
-			staying++
-			if s.Live {
-				live++
-			}
-		}
-	}
+	staying, live := countStaying(preview, leaving)
 	set, _ := placement.SettingsOf(balancer.Settings{}, settings[placement.BalanceSetting], nil) // the cluster ignores invalid values too
 	rules := rule.FromSettings(settings).All()
-	if ruleFor(rules, "") == nil {
+	if !slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Prefix == "" }) {
 		rules = append(rules, &rule.Rule{})
 	}
 	for _, r := range rules {
@@ -51,6 +113,12 @@ func keepsReplicas(preview *pontoonpb.PlanReply, prefix string) bool {
 	now, after := preview.GetFaultTolerance().GetRules(), preview.GetFaultToleranceAfter().GetRules()
 	i := slices.IndexFunc(now, func(r *pontoonpb.RuleTolerance) bool { return r.Prefix == prefix })
 	return i >= 0 && len(after) == len(now) && rule.ReplicaLoss(now[i], after[i]) == ""
+}
+
+func (c *change) noteFactor() {
+	if note := factorNote(c.preview.Nodes, c.request, c.preview.GetFaultTolerance().GetRules()); note != "" {
+		c.verdict.Effects = append(c.verdict.Effects, note)
+	}
 }
 
 // factorNote warns that removing a node lowers a replication factor that follows the members, since a

@@ -1,0 +1,70 @@
+package node
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func (o *operated) verdict(set *pontoonpb.SetNodeState) *pontoonpb.NodeVerdict {
+	return checked(o.admin().Plan(o.ctx, &pontoonpb.PlanQuery{Suppose: set})).Verdict
+}
+
+// wantRefused requires the same refusal from the preview of a change and from the change itself.
+func (o *operated) wantRefused(set *pontoonpb.SetNodeState, want string) {
+	o.t.Helper()
+	if verdict := o.verdict(set); !strings.Contains(verdict.Refusal, want) || verdict.SafeToStop {
+		o.t.Errorf("the verdict on %v is %v, want %q", set, verdict, want)
+	}
+	_, err := o.admin().NodeState(o.ctx, set)
+	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), want) {
+		o.t.Errorf("%v returns %v, want %q", set, err, want)
+	}
+}
+
+// TestNodeChangesAreJudged follows the verdicts on one node while another fails.
+func TestNodeChangesAreJudged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := operate(t, "abc", nil)
+		failing, node := uint64(o.ms[0].n.ID()), uint64(o.ms[1].n.ID())
+		o.wantRefused(&pontoonpb.SetNodeState{Node: node, State: pontoonpb.NodeState_NODE_LEAVING}, "asks for 3 replicas")
+
+		drain := &pontoonpb.SetNodeState{Node: node, State: pontoonpb.NodeState_NODE_DRAINING}
+		if verdict := o.verdict(drain); verdict.Refusal != "" || verdict.SafeToStop {
+			t.Errorf("before the drain: %v", verdict)
+		}
+		checked(o.admin().NodeState(o.ctx, drain))
+		o.await("it is safe to stop", time.Minute, func() bool { return o.verdict(drain).SafeToStop })
+
+		o.ms[0].stop()
+		time.Sleep(10 * time.Second)
+		o.wantRefused(drain, "The node is drained")
+		o.setState(node, pontoonpb.NodeState_NODE_UP)
+		o.wantRefused(drain, "Nothing was changed")
+		checked(o.admin().NodeState(o.ctx, &pontoonpb.SetNodeState{Node: failing, State: pontoonpb.NodeState_NODE_GONE}))
+	})
+}
+
+// TestPlanRespectsPinnedLeader: the plan that an operator sees lists no transfer that a pin prevents.
+func TestPlanRespectsPinnedLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := operate(t, "abc", func(c *Config) { c.LeaderPolicy = LeadersGathered })
+		time.Sleep(time.Minute)
+		r := o.at("k")
+		to := r.Range.Replicas[0].Node
+		if to == r.Leader {
+			to = r.Range.Replicas[1].Node
+		}
+		checked(o.admin().RangeTransfer(o.ctx, &pontoonpb.RangeTransferRequest{RangeId: r.Range.Id, To: to, PinSeconds: 3600}))
+		time.Sleep(time.Minute)
+		plan := checked(o.admin().Plan(o.ctx, &pontoonpb.PlanQuery{History: true}))
+		if len(plan.Steps) > 0 || plan.History.State != "at-rest" {
+			t.Errorf("the plan is %s, with the steps %v", plan.History.Text, plan.Steps)
+		}
+	})
+}
