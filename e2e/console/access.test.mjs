@@ -1,13 +1,13 @@
 // What users other than root see.
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
-import { check, launch, logIn, settled, show } from './browser.mjs'
+import { check, launch, logIn, press, settled, show } from './browser.mjs'
 import { b64, Cluster } from './cluster.mjs'
 
 let cluster
 let browser
 before(async () => {
-  cluster = await Cluster.start({ names: ['n1'], flags: ['--initial-splits', '/secret/', '--bcrypt-cost', '4'] })
+  cluster = await Cluster.start({ names: ['n1'], flags: ['--initial-splits', '/secret/', '--bcrypt-cost', '4'], tls: true })
   await cluster.put('/app/color', 'red')
   await cluster.call('v3/auth/role/add', { name: 'app' })
   await cluster.call('v3/auth/role/grant', { name: 'app', perm: { key: b64('/app/'), range_end: b64('/app0') } })
@@ -16,6 +16,7 @@ before(async () => {
     await cluster.call('v3/auth/user/grant', { user, role })
   }
   await cluster.call('v3/auth/enable')
+  cluster.token = (await cluster.call('v3/auth/authenticate', { name: 'root', password: 'pass' })).token
   browser = await launch()
 })
 after(async () => {
@@ -23,8 +24,50 @@ after(async () => {
   await cluster?.stop()
 })
 
-test('a user without a role for the cluster is led to their keys', async () => {
+test('a user without a role for the cluster begins at their keys, and nothing is refused', async () => {
+  await cluster.run('tenant', 'create', 'blue', '--user', 'root:pass', '--yes')
+  await cluster.call('v3/auth/user/changepw', { name: 'blue', password: 'pass' })
+  const { token } = await cluster.call('v3/auth/authenticate', { name: 'blue', password: 'pass' })
+  await cluster.call('v3/kv/put', { key: b64('color'), value: b64('red') }, cluster.url, token)
+  for (const user of ['alice', 'blue']) {
+    const page = await logIn(browser, cluster.url, user)
+    await press(page.locator('.tree').getByText('color'))
+    await page.locator('.value pre').getByText('red').waitFor()
+    await settled(page)
+    assert.deepEqual(
+      page.faults.filter((fault) => fault.includes('403')),
+      [],
+    )
+    const { lines = [] } = await cluster.call('pontoon/v1/audit', { user })
+    assert.doesNotMatch(lines.map((line) => atob(line)).join('\n'), /Admin\//)
+    await page.context().close()
+  }
+})
+
+test('an operator begins at the overview, and is not offered Keys', async () => {
+  await cluster.call('v3/auth/user/add', { name: 'ops', password: 'pass' })
+  await cluster.call('v3/auth/user/grant', { user: 'ops', role: 'pontoon:operator' })
+  const page = await logIn(browser, cluster.url, 'ops')
+  await page.getByText('1 of 1').waitFor()
+  assert.equal(await page.getByRole('navigation', { name: 'Main' }).getByText('Keys').count(), 0)
+  await page.context().close()
+})
+
+test('a user logs in over TLS', async () => {
+  const { secureUrl } = cluster.nodes[0]
+  const page = await logIn(browser, secureUrl, 'root', { selfSigned: true })
+  const response = await page.waitForResponse(`${secureUrl}/pontoon/v1/overview`)
+  assert.match((await response.securityDetails()).protocol, /^TLS/)
+  await page.getByText('1 of 1').waitFor()
+  await show(page, secureUrl, 'keys?prefix=/app/&key=/app/color')
+  await page.locator('.value pre').getByText('red').waitFor()
+  await page.context().close()
+})
+
+test('a user who opens a page of the cluster is led to their keys', async () => {
   const page = await logIn(browser, cluster.url, 'alice')
+  await page.locator('.tree').waitFor()
+  await show(page, cluster.url, 'overview')
   await page.getByText('etcdctl user grant-role alice pontoon:viewer').waitFor()
   await page.getByRole('link', { name: '/app/' }).waitFor()
   page.faults.length = 0 // the browser logs each denied request
@@ -38,7 +81,7 @@ test('a viewer has a read-only console without keys', async () => {
   await page.getByText('1 of 1').waitFor()
   page.faults.length = 0 // the request before the login
   const pages = await page.getByRole('navigation', { name: 'Main' }).getByRole('link').allTextContents()
-  assert.deepEqual(pages, ['Overview', 'Ranges', 'Nodes', 'Plan', 'Rules', 'Keys'])
+  assert.deepEqual(pages, ['Overview', 'Ranges', 'Nodes', 'Plan', 'Rules'])
   const look = async (what) => {
     assert.doesNotMatch(await page.locator('main').textContent(), /secret/, what)
     assert.equal(await page.getByRole('button', { name: /^(split|move|drain|decommission|pause)$/ }).count(), 0, what)

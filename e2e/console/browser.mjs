@@ -36,12 +36,13 @@ export const launch = () =>
   })
 
 /** A window that remembers everything that went wrong in it. */
-export async function open(browser, { width = 1280, height = 800, scheme = 'light' } = {}) {
+export async function open(browser, { width = 1280, height = 800, scheme = 'light', selfSigned = false } = {}) {
   const context = await browser.newContext({
     viewport: { width, height },
     colorScheme: scheme,
     timezoneId: 'UTC',
     locale: 'en-GB',
+    ignoreHTTPSErrors: selfSigned,
   })
   const page = await context.newPage()
   page.faults = []
@@ -59,14 +60,41 @@ export async function open(browser, { width = 1280, height = 800, scheme = 'ligh
 }
 
 /** Opens a window as a user whose password is "pass". */
-export async function logIn(browser, url, user) {
-  const page = await open(browser)
+export async function logIn(browser, url, user, options = {}) {
+  const page = await open(browser, options)
   await page.goto(`${url}/console/`)
   await page.getByLabel('User').fill(user)
   await page.getByLabel('Password').fill('pass')
   await page.getByRole('button', { name: 'Log in' }).click()
   await page.getByRole('button', { name: 'log out' }).waitFor()
   return page
+}
+
+/** Moves the pointer to an element through everything in between, as a hand does, and clicks it. */
+export async function press(locator) {
+  await locator.scrollIntoViewIfNeeded()
+  const { x, y, width, height } = await locator.boundingBox()
+  await locator.page().mouse.move(x + width / 2, y + height / 2, { steps: 8 })
+  await locator.click()
+}
+
+export const button = (within, name) => within.getByRole('button', { name, exact: true })
+
+/** The cells of a table, row by row. */
+export const cellsOf = (page, name) =>
+  page
+    .getByRole('table', { name, exact: true })
+    .evaluate((t) => [...t.querySelectorAll('tbody > tr:not(.detail)')].map((r) => [...r.cells].map((c) => c.textContent)))
+
+/** Holds back the page's calls of a method, like a slow link, until the returned function is called. */
+export async function holdBack(page, path) {
+  let release
+  const released = new Promise((resolve) => (release = resolve))
+  await page.route(`**/pontoon/v1/${path}`, async (route) => {
+    await released
+    await route.continue()
+  })
+  return release
 }
 
 /** Saves a screenshot for review in the directory $CONSOLE_REVIEW, if that is set. */

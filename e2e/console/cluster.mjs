@@ -33,11 +33,19 @@ async function ports(n) {
   return found
 }
 
+/** Makes a certificate, and returns the flags for it. Chromium does not support the curve of those from --auto-tls. */
+async function selfSigned(dir) {
+  const [cert, key] = [join(dir, 'server.crt'), join(dir, 'server.key')]
+  const subject = ['-subj', '/CN=pontoon', '-addext', 'subjectAltName=IP:127.0.0.1']
+  await run('openssl', ['req', '-x509', '-newkey', 'rsa:2048', '-nodes', ...subject, '-out', cert, '-keyout', key])
+  return ['--cert-file', cert, '--key-file', key]
+}
+
 export const b64 = (text) => Buffer.from(text).toString('base64')
 
 /** Polls until a function returns a truthy value, and returns that. */
-export async function until(what, find) {
-  for (const end = Date.now() + 60_000; Date.now() < end; await new Promise((r) => setTimeout(r, 200))) {
+export async function until(what, find, within = 60_000) {
+  for (const end = Date.now() + within; Date.now() < end; await new Promise((r) => setTimeout(r, 200))) {
     const found = await find()
     if (found) return found
   }
@@ -45,20 +53,23 @@ export async function until(what, find) {
 }
 
 export class Cluster {
-  /** Starts nodes with these names, and waits until all are ready. */
-  static async start({ names = ['n1', 'n2', 'n3'], flags = [], each = () => [] } = {}) {
+  /** Starts nodes with these names, and waits until all are ready. With `tls`, each also has a `secureUrl`. */
+  static async start({ names = ['n1', 'n2', 'n3'], flags = [], each = () => [], tls = false } = {}) {
     const c = new Cluster()
     c.bin = await binary()
     c.dir = await mkdtemp(join(tmpdir(), 'pontoon-console-'))
-    const free = await ports(2 * names.length)
+    const certificate = tls ? await selfSigned(c.dir) : []
+    const free = await ports(3 * names.length)
     const members = names.map((name, i) => `${name}=http://127.0.0.1:${free[2 * i + 1]}`).join(',')
     c.nodes = names.map((name, i) => {
       const client = `http://127.0.0.1:${free[2 * i]}`
       const peer = `http://127.0.0.1:${free[2 * i + 1]}`
       const args = ['server', '--name', name, '--data-dir', join(c.dir, `node${i}`), '--initial-cluster', members]
-      args.push('--listen-client-urls', client, '--advertise-client-urls', client)
+      const secureUrl = `https://127.0.0.1:${free[2 * names.length + i]}`
+      args.push('--listen-client-urls', tls ? `${client},${secureUrl}` : client, '--advertise-client-urls', client)
+      args.push(...certificate)
       args.push('--listen-peer-urls', peer, '--initial-advertise-peer-urls', peer, '--log-level', 'error', ...flags, ...each(i))
-      const node = { name, url: client, log: '' }
+      const node = { name, url: client, secureUrl, log: '' }
       node.process = spawn(c.bin, args, { stdio: ['ignore', 'pipe', 'pipe'] })
       for (const out of [node.process.stdout, node.process.stderr]) out.on('data', (d) => (node.log += d))
       node.ended = once(node.process, 'exit')
@@ -110,6 +121,17 @@ export class Cluster {
     // The exit code of cluster status says whether there are problems.
     const { stdout } = await run(this.bin, [...args, '--endpoints', this.url.slice(7)]).catch((e) => e)
     return stdout
+  }
+
+  /** The error of a command that must fail. */
+  async refusal(...args) {
+    const { stderr, code } = await run(this.bin, [...args, '--endpoints', this.url.slice(7)]).catch((e) => e)
+    if (!code) throw new Error(`pontoon ${args.join(' ')} has succeeded`)
+    return stderr.replace(/^pontoon: /, '').trim()
+  }
+
+  node(name) {
+    return this.nodes.find((n) => n.name === name)
   }
 
   /** What a command says in JSON. */

@@ -1,7 +1,7 @@
 // The console against a real cluster.
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
-import { check, launch, open, settled, show } from './browser.mjs'
+import { cellsOf, check, launch, open, settled, show } from './browser.mjs'
 import { b64, Cluster } from './cluster.mjs'
 
 const evil = '<img src=x onerror=alert(1)>'
@@ -33,11 +33,7 @@ after(async () => {
   await cluster?.stop()
 })
 
-/** The cells of a table, row by row. */
-const cells = (name) =>
-  page
-    .getByRole('table', { name, exact: true })
-    .evaluate((t) => [...t.querySelectorAll('tbody > tr:not(.detail)')].map((r) => [...r.cells].map((c) => c.textContent)))
+const cells = (name) => cellsOf(page, name)
 
 test('the pages have the headers', async () => {
   for (const path of ['', 'console.js', 'session.json', 'nothing']) {

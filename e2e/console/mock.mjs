@@ -163,7 +163,11 @@ function ranges({ after = '0', limit = 100, search = '', order }) {
   return { ranges: rows, next: rows.length === limit ? String(first + limit) : undefined, total, leader: id(0) }
 }
 
-function heat({ columns = 256, rows = 240, from_unix, to_unix }) {
+function heat({ columns = 256, rows = 240, from_unix, to_unix, prefixes }) {
+  if (prefixes) {
+    const busiest = ['/registry/leases/kube-node-lease/', `/registry/pods/${evil}/`, '']
+    return { prefixes: busiest.map((prefix, i) => ({ prefix: b64(prefix), per_second: 600 / (i + 1), share: 0.5 / (i + 1) })) }
+  }
   const to = Number(to_unix ?? now / 1000)
   const from = Number(from_unix ?? to - 7200)
   const n = { c: Math.min(columns, 120), r: Math.min(rows, 120) }
@@ -352,12 +356,13 @@ export const answers = {
     refusals: Array.from({ length: 30 }, (_, i) => step(i)),
     more_refusals: 382,
     tolerance: 1,
-    says: q.suppose
-      ? [
-          `What ${evil} has, 1,004 replicas with 91.0 GiB, is to move to other nodes.`,
-          'Node failures tolerated: 1 now, 0 afterwards.',
-        ]
-      : undefined,
+    verdict: q.suppose && {
+      effects: [
+        `${evil} will move its 1,004 replicas (91.0 GiB) to other nodes.`,
+        'Node failures tolerated: 1 now, 0 afterwards.',
+      ],
+      warnings: [`Do not stop it at the same time as ${evil}.`],
+    },
     jobs: overview.jobs,
     nodes: nodes.map((n) => n.standing),
   }),

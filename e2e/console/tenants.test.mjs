@@ -92,6 +92,7 @@ test('the overview names a full tenant, and links to the page', async () => {
 
 test('a tenant is led to its keys, and not to the viewer role', async () => {
   const own = await logIn(browser, cluster.url, 'blue')
+  await own.locator('.tree').waitFor()
   for (const view of ['overview', 'tenants']) {
     await show(own, cluster.url, view)
     await own.getByText('A tenant can view only its own keys').waitFor()
@@ -112,7 +113,6 @@ test('a user who may read part of a tenant gets no link to a full key', async ()
   const own = await logIn(browser, cluster.url, 'ops')
   await own.getByText('/blue//app/').waitFor()
   assert.doesNotMatch(await own.locator('main').textContent(), /viewer/)
-  await own.locator('main').getByRole('link').click()
   await own.getByLabel('Prefix').fill('/app/')
   await own.keyboard.press('Enter')
   await own.locator('.tree').getByText('100').waitFor()

@@ -1,9 +1,11 @@
-// What a user sees in place of data that their roles do not permit.
+// Where users without a role for the cluster begin, and what they see in place of data that their roles do not permit.
 
-import { admin, call, denied, session, user } from './api'
+import { useEffect } from 'preact/hooks'
+import { admin, call, denied, rolesOf, session, user } from './api'
 import { fromBase64, keyText } from './bytes'
 import { usePoll } from './data'
 import { href, rootScreens, route } from './route'
+import type { KeysResponse } from './types'
 
 interface Permission {
   permType?: 'WRITE' | 'READWRITE'
@@ -11,9 +13,9 @@ interface Permission {
   range_end?: string
 }
 
-/** A user's permissions to read. Any user may look up their own roles. */
+/** A user's permissions to read. */
 async function readable(name: string, signal: AbortSignal): Promise<Permission[]> {
-  const { roles = [] } = await call<{ roles?: string[] }>('v3/auth/user/get', { name }, signal)
+  const roles = await rolesOf(name, signal)
   const permissions = await Promise.all(
     // A built-in role cannot be looked up, and has no keys.
     roles.map((role) => call<{ perm?: Permission[] }>('v3/auth/role/get', { role }, signal).catch(() => ({ perm: [] }))),
@@ -53,6 +55,28 @@ async function accessOf(name: string | undefined, signal: AbortSignal): Promise<
     return tenant ? { text } : { text, to: href('keys', p.range_end ? { prefix: text } : { prefix: text, key: text }) }
   })
   return { tenant, keys: [...new Map(keys.map((k) => [k.text, k])).values()].slice(0, 20) }
+}
+
+/**
+ * The prefix at which a user's keys begin: the first that their roles grant. A tenant's requests omit its prefix, so it
+ * finds nothing there, and begins at the top.
+ */
+async function homePrefix(name: string | undefined, signal: AbortSignal): Promise<string> {
+  const permissions = name ? await readable(name, signal) : []
+  const prefix = permissions.find((p) => p.range_end)?.key
+  if (!prefix) return ''
+  const { children } = await admin<KeysResponse>('keys', { prefix, limit: 1 }, signal)
+  return children?.length ? keyText(fromBase64(prefix)) : ''
+}
+
+/** Leads to the user's keys. */
+export function Home() {
+  const name = user.value?.name ?? session.value.user
+  const { data: prefix, at, error } = usePoll(`home ${name}`, (s) => homePrefix(name, s))
+  useEffect(() => {
+    if (at > 0 || error) location.replace(href('keys', { prefix }))
+  }, [at, error])
+  return <p class="soft loading">Loading…</p>
 }
 
 export function Denied() {

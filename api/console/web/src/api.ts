@@ -17,6 +17,8 @@ export class CallError extends Error {
 
 /** The user of this tab. The token is only here, so a reload forgets it. */
 export const user = signal<{ name: string; token: string } | undefined>(undefined)
+/** The roles of the user. Undefined: they are unknown, or do not matter because auth is off. */
+export const roles = signal<string[] | undefined>(undefined)
 /** Set while the cluster wants to know the user; the text says why. */
 export const loginWanted = signal<string | undefined>(undefined)
 /** What the program that serves the console says of itself. */
@@ -93,6 +95,9 @@ const unimplemented = 12 // gRPC's code
 /** The message of a call that the user's roles do not permit. */
 export const denied = 'Permission denied'
 
+/** The message of a read at a revision that is no longer kept. */
+export const compacted = 'This revision has been compacted, and can no longer be read.'
+
 function failed(status: number, text: string): CallError {
   let said: { code?: number; message?: string } = {}
   try {
@@ -106,6 +111,7 @@ function failed(status: number, text: string): CallError {
     user.value = undefined
     loginWanted.value ??= known ? 'Your session has expired.' : ''
   }
+  if (message.endsWith('required revision has been compacted')) return new CallError(compacted, said.code ?? 14)
   if (said.code === unimplemented)
     return new CallError('The cluster runs a version that does not support this request.', unimplemented)
   return new CallError(sentence(message), said.code ?? 14)
@@ -114,16 +120,24 @@ function failed(status: number, text: string): CallError {
 /** Calls a method of the Admin service: `admin('range/split', …)`. */
 export const admin = <T>(method: string, body: object = {}, signal?: AbortSignal) => call<T>(`pontoon/v1/${method}`, body, signal)
 
+/** Any user may look up their own roles. */
+export async function rolesOf(name: string, signal?: AbortSignal): Promise<string[]> {
+  return (await call<{ roles?: string[] }>('v3/auth/user/get', { name }, signal)).roles ?? []
+}
+
 export async function login(name: string, password: string): Promise<void> {
   const { token } = await call<{ token?: string }>('v3/auth/authenticate', { name, password })
   touched = Date.now()
   user.value = { name, token: token ?? '' }
+  roles.value = await rolesOf(name).catch(() => undefined) // each page then finds out whether it is permitted
   loginWanted.value = undefined
 }
 
 export async function loadSession(): Promise<void> {
   const answer = await fetch('session.json')
   if (answer.ok) session.value = parse(await answer.text()) as typeof session.value
+  const name = session.value.user
+  if (name && (await call<{ enabled?: boolean }>('v3/auth/status')).enabled) roles.value = await rolesOf(name)
 }
 
 /** Reads a watch: one JSON message in each line. */

@@ -2,7 +2,7 @@
 
 import { signal } from '@preact/signals'
 import { useEffect, useRef, useState } from 'preact/hooks'
-import { admin, type CallError, denied, loginWanted, session, user } from './api'
+import { admin, CallError, denied, loginWanted, roles, session, user } from './api'
 import { record, type Sample } from './samples'
 import type { NodeOverview, OverviewResponse } from './types'
 
@@ -65,16 +65,32 @@ export const overview = signal<Polled<OverviewResponse>>({ at: 0, reload: () => 
 /** Whether the user has only the viewer role, which sees no keys. */
 export const isViewer = (): boolean => !!overview.value.data?.keys_hidden
 
+/** These let a user see the cluster, but grant no keys. */
+const keylessRoles = ['pontoon:viewer', 'pontoon:operator']
+
+const lacksClusterRole = (): boolean => roles.value?.every((role) => role !== 'root' && !keylessRoles.includes(role)) ?? false
+
 /** Whether the user has no role for the cluster, as in a tenant, and so can only browse keys. */
-export const hasKeysOnly = (): boolean => overview.value.error === denied
+export const hasKeysOnly = (): boolean => lacksClusterRole() || overview.value.error === denied
+
+/** Whether the user has a role that may grant keys. */
+export const mayHaveKeys = (): boolean => roles.value?.some((role) => !keylessRoles.includes(role)) ?? true
+
+export const isRoot = (): boolean => roles.value?.includes('root') ?? !(isViewer() || hasKeysOnly())
 
 export const isReadOnly = (): boolean => !!session.value.readOnly || isViewer()
 
 /** The rates of the last minutes, for the charts. */
 export const samples = signal<Sample[]>([])
 
+const permissionDenied = 7 // gRPC's code
+
 export function useOverview(every: number): void {
-  const polled = usePoll(`overview ${user.value?.name}`, (s) => admin<OverviewResponse>('overview', {}, s), every)
+  const read = async (signal: AbortSignal) => {
+    if (lacksClusterRole()) throw new CallError(denied, permissionDenied) // asking would add a refusal to the audit log
+    return admin<OverviewResponse>('overview', {}, signal)
+  }
+  const polled = usePoll(`overview ${user.value?.name}`, read, every)
   useEffect(() => {
     overview.value = polled
     if (polled.data) samples.value = record(samples.value, polled.data, polled.at)

@@ -1,6 +1,6 @@
 // Values as people read them: JSON, text, and the envelope in which Kubernetes keeps its objects.
 
-import { type Bytes, cleanText, fromText, startsWith, utf8 } from './bytes'
+import { type Bytes, fromText, startsWith, utf8 } from './bytes'
 
 /** A value, line by line: a path and what is there. */
 export interface Field {
@@ -11,10 +11,12 @@ export interface Field {
 export interface Decoded {
   /** What it is, such as "Pod, v1". */
   kind: string
+  /** At most fieldsMax + 1. The extra one shows that there are more. */
   fields: Field[] | undefined
   text: string | undefined
 }
 
+/** Decodes a value. Its texts may have invisible characters, which must be escaped for display. */
 export function decode(value: Bytes): Decoded {
   const text = utf8(value)
   if (startsWith(value, magic)) {
@@ -23,44 +25,64 @@ export function decode(value: Bytes): Decoded {
   }
   if (text !== undefined && /^\s*[[{]/.test(text)) {
     try {
-      const json = JSON.parse(text)
-      const fields: Field[] = []
-      flatten('', json, fields)
-      const name = typeof json.kind === 'string' ? `${json.kind}, ${json.apiVersion}` : 'JSON'
-      // The text is what is stored. Parsed numbers may have lost digits, so only the line breaks are made here.
-      return { kind: cleanText(name), fields, text: cleanText(indent(text)) }
+      const { kind, apiVersion } = JSON.parse(text)
+      const isObject = typeof kind === 'string' && typeof apiVersion === 'string'
+      // Parsing loses digits, duplicate names and the order of numeric names, so the content comes from the tokens.
+      const tokens = text.match(jsonToken) ?? []
+      return { kind: isObject ? `${kind}, ${apiVersion}` : 'JSON', fields: flatten(tokens), text: indent(tokens) }
     } catch {
       // then it is text
     }
   }
   if (text === undefined || text.includes('\0')) return { kind: 'binary', fields: undefined, text: undefined }
-  return { kind: 'text', fields: undefined, text: cleanText(text) }
+  return { kind: 'text', fields: undefined, text }
 }
 
-const fieldsMax = 5000
+export const fieldsMax = 20_000
+const jsonDepthMax = 100
+const jsonToken = /"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"[\]{},:]+|[[\]{},:]/g
+const opens = (token: string | undefined) => token === '{' || token === '['
+const closes = (token: string | undefined) => token === '}' || token === ']'
 
-function flatten(path: string, value: unknown, out: Field[]): void {
-  if (out.length >= fieldsMax) return
-  if (value !== null && typeof value === 'object') {
-    const all = Object.entries(value)
-    for (const [k, v] of all) flatten(Array.isArray(value) ? `${path}[${k}]` : path ? `${path}.${k}` : k, v, out)
-    if (all.length > 0) return
+/** The fields of valid JSON, with numbers as they are written. It throws if the nesting is too deep to be of use. */
+function flatten(tokens: string[]): Field[] {
+  const out: Field[] = []
+  let at = 0
+  const next = () => tokens[at++] as string
+  const add = (path: string, value: string) => {
+    if (out.length <= fieldsMax) out.push({ path, value })
   }
-  out.push({ path: cleanText(path), value: cleanText(typeof value === 'string' ? value : JSON.stringify(value)) })
+  const visit = (path: string, depth: number) => {
+    if (depth > jsonDepthMax) throw new RangeError('the JSON is nested too deeply')
+    const token = next()
+    if (!opens(token)) return add(path, token.startsWith('"') ? JSON.parse(token) : token)
+    if (closes(tokens[at])) return add(path, token + next())
+    let index = 0
+    do {
+      visit(token === '[' ? `${path}[${index++}]` : member(path), depth + 1)
+    } while (next() === ',')
+  }
+  const member = (path: string): string => {
+    const name: string = JSON.parse(next())
+    next() // the colon
+    return path ? `${path}.${name}` : name
+  }
+  visit('', 0)
+  return out
 }
 
 /** Adds line breaks to JSON, and changes nothing else. */
-function indent(json: string): string {
+function indent(tokens: string[]): string {
   let depth = 0
   let out = ''
   const line = () => `\n${'  '.repeat(depth)}`
-  for (const [token] of json.matchAll(/"(?:[^"\\]|\\.)*"|[^\s"[\]{},:]+|[[\]{},:]/g)) {
-    if (token === '{' || token === '[') {
+  for (const [i, token] of tokens.entries()) {
+    if (opens(token)) {
       depth++
-      out += token + line()
-    } else if (token === '}' || token === ']') {
+      out += closes(tokens[i + 1]) ? token : token + line()
+    } else if (closes(token)) {
       depth--
-      out = /[[{]\s*$/.test(out.slice(-80)) ? out.trimEnd() + token : out + line() + token
+      out += opens(tokens[i - 1]) ? token : line() + token
     } else out += token === ',' ? `,${line()}` : token === ':' ? ': ' : token
   }
   return out
@@ -112,8 +134,7 @@ function kubernetes(envelope: Bytes): Decoded | undefined {
   if (!raw || !kind) return undefined
   const fields: Field[] = []
   describe('', raw, object, fields, 0)
-  const out = fields.map((f) => ({ path: cleanText(f.path), value: cleanText(f.value) }))
-  return { kind: cleanText(`${kind}, ${version}`), fields: out, text: out.map((f) => `${f.path}: ${f.value}`).join('\n') }
+  return { kind: `${kind}, ${version}`, fields, text: fields.map((f) => `${f.path}: ${f.value}`).join('\n') }
 }
 
 interface WireField {
@@ -163,7 +184,7 @@ function describe(path: string, bytes: Bytes, schema: Schema, out: Field[], dept
   const seen = new Map<number, number>()
   const fields = message(bytes) ?? []
   for (const f of fields) {
-    if (out.length >= fieldsMax) return
+    if (out.length > fieldsMax) return
     const known = schema[f.number]
     const [name, below, form] = typeof known === 'object' ? known : [known ?? String(f.number), undefined, undefined]
     const nth = seen.get(f.number) ?? 0
@@ -180,12 +201,9 @@ function describe(path: string, bytes: Bytes, schema: Schema, out: Field[], dept
       const at = new Date(Number(part(1)?.value ?? 0n) * 1000)
       out.push({ path: here, value: Number.isNaN(at.getTime()) ? 'no time' : at.toISOString().replace('.000Z', 'Z') })
     } else if (form === 'map') {
-      out.push({
-        path: `${here}.${utf8(part(1)?.bytes ?? new Uint8Array())}`,
-        value: utf8(part(2)?.bytes ?? new Uint8Array()) ?? '',
-      })
+      out.push({ path: `${here}.${textOrHex(part(1)?.bytes)}`, value: textOrHex(part(2)?.bytes) })
     } else if (below) describe(here, f.bytes, below, out, depth + 1)
-    else if (typeof known === 'string') out.push({ path: here, value: utf8(f.bytes) ?? 'binary' })
+    else if (typeof known === 'string') out.push({ path: here, value: textOrHex(f.bytes) })
     else guess(here, f.bytes, out, depth)
   }
 }
@@ -198,48 +216,10 @@ function guess(path: string, bytes: Bytes, out: Field[], depth: number): void {
   } else if (depth < depthMax && message(bytes)?.length) {
     describe(path, bytes, {}, out, depth + 1)
   } else {
-    const hex = [...bytes.subarray(0, 32)].map((b) => b.toString(16).padStart(2, '0')).join(' ')
-    out.push({ path, value: `${hex}${bytes.length > 32 ? ` … ${bytes.length} bytes` : ''}` })
+    out.push({ path, value: hex(bytes) })
   }
 }
 
-export interface Change {
-  sign: '+' | '-' | ' '
-  line: string
-}
+const hex = (bytes: Bytes) => [...bytes].map((b) => b.toString(16).padStart(2, '0')).join(' ')
 
-const diffMax = 1500
-
-/** The lines in which two texts differ, each with two lines around it. Undefined: they are too long. */
-export function difference(before: string, after: string): Change[] | undefined {
-  const a = before.split('\n')
-  const b = after.split('\n')
-  let head = 0
-  while (head < a.length && head < b.length && a[head] === b[head]) head++
-  let tail = 0
-  while (tail < a.length - head && tail < b.length - head && a[a.length - 1 - tail] === b[b.length - 1 - tail]) tail++
-  const x = a.slice(head, a.length - tail)
-  const y = b.slice(head, b.length - tail)
-  if (x.length > diffMax || y.length > diffMax) return undefined
-  // common[i][j]: lines that x from i and y from j have in common
-  const common = Array.from({ length: x.length + 1 }, () => new Uint16Array(y.length + 1))
-  const at = (i: number, j: number) => common[i]?.[j] ?? 0
-  for (let i = x.length - 1; i >= 0; i--) {
-    for (let j = y.length - 1; j >= 0; j--) {
-      ;(common[i] as Uint16Array)[j] = x[i] === y[j] ? at(i + 1, j + 1) + 1 : Math.max(at(i + 1, j), at(i, j + 1))
-    }
-  }
-  const out: Change[] = a.slice(Math.max(0, head - 2), head).map((line) => ({ sign: ' ', line }))
-  for (let i = 0, j = 0; i < x.length || j < y.length; ) {
-    if (i < x.length && j < y.length && x[i] === y[j]) {
-      out.push({ sign: ' ', line: x[i] as string })
-      i++
-      j++
-    } else if (i < x.length && (j === y.length || at(i + 1, j) >= at(i, j + 1))) out.push({ sign: '-', line: x[i++] as string })
-    else out.push({ sign: '+', line: y[j++] as string })
-  }
-  const rest = a.slice(a.length - tail, a.length - tail + 2).map((line): Change => ({ sign: ' ', line }))
-  return [...out, ...rest].filter(
-    (c, i, all) => c.sign !== ' ' || all.slice(Math.max(0, i - 2), i + 3).some((o) => o.sign !== ' '),
-  )
-}
+const textOrHex = (bytes: Bytes = new Uint8Array()) => utf8(bytes) ?? hex(bytes)

@@ -1,20 +1,10 @@
 // The drawing of the heat map: rows of keys, columns of time.
 
 import { useEffect, useRef, useState } from 'preact/hooks'
-import { groups } from './heatrows'
+import type { Area, Cell, Group } from './heatrows'
 import { useDark } from './parts'
 import { num, time } from './text'
 import type { HeatResponse as Heat } from './types'
-
-export interface Cell {
-  row: number
-  column: number
-}
-/** Rows and columns, both ends included. */
-export interface Area {
-  from: Cell
-  to: Cell
-}
 
 type Colour = [number, number, number]
 
@@ -55,8 +45,11 @@ export function HeatMap(p: {
   heat: Heat
   top: number
   log: boolean
-  cell: Cell | undefined
-  choose: (cell: Cell) => void
+  groups: Group[]
+  marked: Area | undefined
+  /** The pointer is over a cell, or has left the map. */
+  hover: (cell: Cell | undefined) => void
+  select: (cell: Cell) => void
   zoom: (area: Area) => void
   out: () => void
   back: () => void
@@ -86,7 +79,7 @@ export function HeatMap(p: {
     c.width = width * scale
     c.height = (height + below) * scale
     g.scale(scale, scale)
-    draw(g, p.heat, { left, width: width - left, height, top: p.top, log: p.log, onDark })
+    draw(g, p.heat, p.groups, { left, width: width - left, height, top: p.top, log: p.log, onDark })
     const mark = (a: Area, fill: boolean) => {
       const x = (n: number) => left + (n * (width - left)) / columns.length
       const y = (n: number) => (n * height) / rows.length
@@ -103,8 +96,8 @@ export function HeatMap(p: {
       if (fill) g.fillRect(...box)
     }
     if (drag) mark(ordered(drag), true)
-    else if (p.cell) mark({ from: p.cell, to: p.cell }, false)
-  }, [p.heat, p.top, p.log, p.cell, drag, width, height, left, onDark, rows.length, columns.length])
+    else if (p.marked) mark(p.marked, false)
+  }, [p.heat, p.groups, p.top, p.log, p.marked, drag, width, height, left, onDark, rows.length, columns.length])
 
   const cellAt = (e: PointerEvent): Cell => {
     const box = (e.currentTarget as HTMLElement).getBoundingClientRect()
@@ -114,10 +107,11 @@ export function HeatMap(p: {
       column: clamp(((e.clientX - box.left - left) / (width - left)) * columns.length, columns.length),
     }
   }
+  const { from: first, to: last } = p.marked ?? { from: newest(columns.length), to: newest(columns.length) }
   const move = (rowsDown: number, columnsRight: number) => {
-    const at = p.cell ?? { row: 0, column: columns.length - 1 }
+    const at = rowsDown > 0 ? last : first
     const within = (n: number, max: number) => Math.min(max - 1, Math.max(0, n))
-    p.choose({ row: within(at.row + rowsDown, rows.length), column: within(at.column + columnsRight, columns.length) })
+    p.select({ row: within(at.row + rowsDown, rows.length), column: within(at.column + columnsRight, columns.length) })
   }
   const onKeyDown = (e: KeyboardEvent) => {
     const step = e.shiftKey ? 10 : 1
@@ -126,7 +120,7 @@ export function HeatMap(p: {
       ArrowDown: () => move(step, 0),
       ArrowLeft: () => move(0, -step),
       ArrowRight: () => move(0, step),
-      '+': () => p.zoom(around(p.cell ?? { row: 0, column: columns.length - 1 }, rows.length, columns.length)),
+      '+': () => p.zoom(around(first, rows.length, columns.length)),
       '=': () => acts['+']?.(),
       '-': p.out,
       Escape: p.back,
@@ -144,26 +138,29 @@ export function HeatMap(p: {
         style={{ height: `${height + below}px` }}
         tabIndex={0}
         role="application"
-        aria-label="Heat map. Arrow keys move, plus and minus zoom, Escape goes back. The table view has the same data."
+        aria-label="Heat map. Arrow keys move, plus and minus zoom, Escape clears the selection or goes back. The table view has the same data."
         onKeyDown={onKeyDown}
         onPointerDown={(e) => {
           e.currentTarget.setPointerCapture(e.pointerId)
           const at = cellAt(e)
           setDrag({ from: at, to: at })
         }}
-        onPointerMove={(e) => (drag ? setDrag({ ...drag, to: cellAt(e) }) : e.pointerType === 'mouse' && p.choose(cellAt(e)))}
+        onPointerMove={(e) => (drag ? setDrag({ ...drag, to: cellAt(e) }) : e.pointerType === 'mouse' && p.hover(cellAt(e)))}
+        onPointerLeave={() => p.hover(undefined)}
         onPointerUp={() => {
           if (!drag) return
           const area = ordered(drag)
           setDrag(undefined)
-          p.choose(drag.to)
           if (area.to.column - area.from.column + area.to.row - area.from.row > 2) p.zoom(area)
+          else p.select(drag.from)
         }}
         onPointerCancel={() => setDrag(undefined)}
       />
     </div>
   )
 }
+
+const newest = (columns: number): Cell => ({ row: 0, column: columns - 1 })
 
 const ordered = ({ from: a, to: b }: Area): Area => ({
   from: { row: Math.min(a.row, b.row), column: Math.min(a.column, b.column) },
@@ -184,6 +181,7 @@ function around(at: Cell, rows: number, columns: number): Area {
 function draw(
   g: CanvasRenderingContext2D,
   heat: Heat,
+  groups: Group[],
   o: { left: number; width: number; height: number; top: number; log: boolean; onDark: boolean },
 ): void {
   const { rows = [], columns = [], heat: values = [] } = heat
@@ -209,7 +207,7 @@ function draw(
   g.textBaseline = 'top'
   const placed: number[] = []
   // The busiest groups come first, so they get a label when there is no room for all.
-  for (const l of groups(heat)) {
+  for (const l of groups.filter((group) => group.row >= 0)) {
     const at = y(l.row)
     if (placed.some((p) => Math.abs(p - at) < 15) || at > o.height - 12) continue
     g.fillText(fitted(g, l.rest ? `${l.label} (other)` : l.label, o.left - 10), 0, at + 2)

@@ -1,8 +1,8 @@
-// Prepares a heat response for display: no empty rows, and a prefix for each row.
+// Prepares a heat response for display: no empty rows, labels for the busiest prefixes, and a selection.
 
-import { type Bytes, compare, fromBase64, keyText, prefixEnd } from './bytes'
+import { type Bytes, compare, fromBase64, keyText, startsWith } from './bytes'
 import { num } from './text'
-import type { HeatResponse, HeatRow } from './types'
+import type { HeatColumn, HeatPrefix, HeatResponse, HeatRow } from './types'
 
 /** The server isolates a key by starting the next row at its successor: the key and a zero byte. */
 export function bound(start: string | undefined): { key: Bytes; after: boolean } {
@@ -11,6 +11,12 @@ export function bound(start: string | undefined): { key: Bytes; after: boolean }
 }
 
 const sum = (values: number[]) => values.reduce((a, b) => a + Math.max(0, b), 0)
+
+/** Reports whether a row starts right after the only key of the row above. Keys may end in a zero byte themselves. */
+function followsKey(row: HeatRow, above: HeatRow): boolean {
+  const { key, after } = bound(row.start)
+  return after && compare(key, fromBase64(above.start)) === 0
+}
 
 /**
  * Folds the gaps between keys into the row above, and drops the columns without data at both ends. Totals are
@@ -25,7 +31,7 @@ export function compact(data: HeatResponse): HeatResponse {
   for (const [r, row] of rows.entries()) {
     const values = heat.slice(r * columns.length + first, r * columns.length + end)
     const above = out.at(-1)
-    const gap = above ? sum(values) === 0 || (bound(row.start).after && sum(values) < sum(above.values) / 4) : false
+    const gap = above ? sum(values) === 0 || (followsKey(row, above.row) && sum(values) < sum(above.values) / 4) : false
     if (above && gap) above.values = above.values.map((v, c) => (v < 0 ? v : v + Math.max(0, values[c] ?? 0)))
     else out.push({ row: { ...row, what: row.what?.replace(/\\x00(?= ?…|$)/g, '') }, values })
   }
@@ -33,52 +39,34 @@ export function compact(data: HeatResponse): HeatResponse {
   return { ...data, rows: out.map((o) => o.row), columns: columns.slice(first, end), heat: out.flatMap((o) => o.values) }
 }
 
-/** The rows whose keys share a prefix. `row` is the first of them. */
+/** One of the busiest prefixes, which the server finds as for `pontoon top prefixes`. */
 export interface Group {
   prefix: string
   label: string
+  /** The first row of the map with its keys, or -1. */
   row: number
   perSecond: number
+  share: number
   /** Longer prefixes have their own groups, and this one has only the remaining keys. */
-  rest?: boolean
+  rest: boolean
 }
 
-/** The prefixes of a key, shortest first. They end at a separator or, in a key without any, before a number. */
-function prefixes(key: Bytes): Bytes[] {
-  const text = String.fromCharCode(...key.subarray(0, 256))
-  const ends = text.includes('/') ? /\/+/g : /[:|._-]/.test(text) ? /[:|._-]+/g : /^[A-Za-z]+(?=\d)/g
-  return [...text.matchAll(ends)].map((m) => key.subarray(0, m.index + m[0].length))
-}
-
-const groupsMax = 24
-
-/** Groups the rows by the longest prefixes that give a readable number of groups, the busiest first. */
-export function groups({ rows = [], columns = [], heat = [] }: HeatResponse): Group[] {
-  const seconds = columns.map((c, i) => ((heat[i] ?? -1) < 0 ? 0 : num(c.to_unix) - num(c.from_unix)))
-  const all = rows.map((row, r) => {
-    const { key, after } = bound(row.start)
-    const next = bound(rows[r + 1]?.start)
-    // A row that starts after a key may have no key with that key's prefix. If it ends with a key, that one tells.
-    let own =
-      after && next.after ? prefixes(next.key) : prefixes(key).filter((p) => !after || compare(next.key, prefixEnd(p)) <= 0)
-    // Binary keys have no separators, so the server infers their prefix from the heat.
-    const inferred = fromBase64(row.prefix)
-    if (inferred.some((b) => b < 32 || b > 126)) own = [...own.filter((p) => p.length < inferred.length), inferred]
-    const total = sum(seconds.map((s, c) => s * (heat[r * columns.length + c] ?? 0)))
-    return { own: (own.length || after ? own : [key]).map(keyText), perSecond: total / Math.max(1, sum(seconds)) }
+export function groups({ rows = [] }: HeatResponse, busiest: HeatPrefix[]): Group[] {
+  const prefixes = busiest.map((p) => fromBase64(p.prefix))
+  const longestFirst = prefixes.toSorted((a, b) => b.length - a.length)
+  const prefixOfRow = rows.map((row) => longestFirst.find((p) => startsWith(fromBase64(row.start), p)))
+  return prefixes.map((key, i) => {
+    const prefix = keyText(key)
+    const row = prefixOfRow.indexOf(key)
+    return {
+      prefix,
+      label: labelOf(prefix, rows[row]?.what),
+      row,
+      perSecond: num(busiest[i]?.per_second),
+      share: num(busiest[i]?.share),
+      rest: key.length > 0 && prefixes.some((other) => other !== key && startsWith(other, key)),
+    }
   })
-  const at = (depth: number) => all.map(({ own }) => own[Math.min(depth, own.length) - 1] ?? '')
-  let depth = Math.max(1, ...all.map((a) => a.own.length))
-  while (depth > 1 && new Set(at(depth)).size > groupsMax) depth--
-  const out = new Map<string, Group>()
-  for (const [row, prefix] of at(depth).entries()) {
-    const group = out.get(prefix) ?? { prefix, label: labelOf(prefix, rows[row]?.what), row, perSecond: 0 }
-    group.perSecond += all[row]?.perSecond ?? 0
-    out.set(prefix, group)
-  }
-  const busy = [...out.values()].filter((g) => g.perSecond > 0).sort((a, b) => b.perSecond - a.perSecond)
-  for (const g of busy) g.rest = g.prefix !== '' && busy.some((other) => other !== g && other.prefix.startsWith(g.prefix))
-  return busy
 }
 
 /** Kubernetes prefixes are named by resource and namespace, as the server names the row. */
@@ -86,4 +74,44 @@ function labelOf(prefix: string, what = ''): string {
   const [resource = '', namespace = ''] = what.split(/[ /]/, 2)
   if (!/^\/registry\/[^/]+\//.test(prefix) || !resource) return prefix || 'other keys'
   return namespace && prefix.endsWith(`/${namespace}/`) ? `${resource} ${namespace}` : resource
+}
+
+export interface Cell {
+  row: number
+  column: number
+}
+
+/** Rows and columns, both ends included. */
+export interface Area {
+  from: Cell
+  to: Cell
+}
+
+/** The keys, time and load of a cell. Unlike its position, these stay valid when newer data has other rows. */
+export interface Spot {
+  row: HeatRow
+  /** The start of the next row, if there is one. */
+  end: string | undefined
+  column: HeatColumn
+  /** Below 0: unknown. */
+  value: number
+  /** Of all rows in the column. */
+  total: number
+}
+
+export function spotAt({ rows = [], columns = [], heat = [] }: HeatResponse, cell: Cell): Spot | undefined {
+  const [row, column] = [rows[cell.row], columns[cell.column]]
+  if (!row || !column) return undefined
+  const values = rows.map((_, r) => heat[r * columns.length + cell.column] ?? -1)
+  return { row, end: rows[cell.row + 1]?.start, column, value: values[cell.row] ?? -1, total: sum(values) }
+}
+
+/** The cells that now cover the keys and the time of a spot, unless that time has left the map. */
+export function areaOf({ rows = [], columns = [] }: HeatResponse, spot: Spot): Area | undefined {
+  const column = columns.findLastIndex((c) => num(c.from_unix) <= num(spot.column.from_unix))
+  if (column < 0) return undefined
+  const order = (row: HeatRow, key: string | undefined) => compare(fromBase64(row.start), fromBase64(key))
+  const first = rows.findLastIndex((row) => order(row, spot.row.start) <= 0)
+  const last = rows.findLastIndex((row) => spot.end === undefined || order(row, spot.end) < 0)
+  return { from: { row: Math.max(0, first), column }, to: { row: Math.max(0, last), column } }
 }

@@ -1,6 +1,6 @@
 // The revisions of a key, and when a revision was.
 
-import { admin, call, stream } from './api'
+import { admin, call, compacted, stream } from './api'
 import { type Bytes, toBase64 } from './bytes'
 import { num } from './text'
 import type { HeatResponse, KeyValue, RangeResponse } from './types'
@@ -44,7 +44,8 @@ export async function before(key: Bytes, from: KeyValue, most: number): Promise<
       last = next
     }
   } catch (e) {
-    return { revisions, last, end: (e as Error).message } // mostly, older revisions are compacted
+    const { message } = e as Error
+    return { revisions, last, end: message === compacted ? 'Older revisions have been compacted.' : message }
   }
   return { revisions, last }
 }

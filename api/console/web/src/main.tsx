@@ -1,8 +1,10 @@
 import { render } from 'preact'
 import { useEffect, useId, useRef, useState } from 'preact/hooks'
+import { Home } from './access'
 import { type CallError, loadSession, login, loginWanted, logout, session, user, watchIdle } from './api'
-import { hasKeysOnly, isReadOnly, isViewer, nodeName, overview, useOverview } from './data'
-import { Link } from './parts'
+import { Notice } from './change'
+import { hasKeysOnly, isReadOnly, isViewer, mayHaveKeys, nodeName, overview, useOverview } from './data'
+import { Exact, Link } from './parts'
 import { go, href, type Params, rootScreens, route, type Screen, screens, watchAddress } from './route'
 import { Activity } from './screens/activity'
 import { Heat } from './screens/heat'
@@ -29,16 +31,22 @@ const shown: Record<Screen, () => preact.JSX.Element> = {
 
 const title = (s: string) => s.charAt(0).toUpperCase() + s.slice(1)
 
+function isOffered(screen: Screen): boolean {
+  if (hasKeysOnly()) return screen === 'keys'
+  if (screen === 'keys') return mayHaveKeys()
+  return !isViewer() || !rootScreens.includes(screen)
+}
+
 function Console() {
-  const { screen } = route.value
+  const { screen, home } = route.value
   // A dead node is to be seen within seconds on the screen that is for that.
   useOverview(screen === 'overview' || screen === 'nodes' ? 2000 : 5000)
   const problems = overview.value.data?.problems?.length ?? 0
   useEffect(() => {
     document.title = `${problems > 0 ? `(${problems}) ` : ''}${title(screen)} – Pontoon`
   }, [screen, problems])
-  const Shown = shown[screen]
-  const offered = screens.filter((s) => (hasKeysOnly() ? s === 'keys' : !isViewer() || !rootScreens.includes(s)))
+  const Shown = home && hasKeysOnly() ? Home : shown[screen]
+  const offered = screens.filter(isOffered)
   return (
     <>
       <header>
@@ -62,6 +70,7 @@ function Console() {
         <User />
       </header>
       <main id="main" tabIndex={-1}>
+        {loginWanted.value === undefined && <Notice />}
         {loginWanted.value === undefined ? <Shown /> : <Login why={loginWanted.value} />}
       </main>
     </>
@@ -131,23 +140,24 @@ interface Place {
 }
 
 /** Where a text may lead: a key, ranges, a node, tenants. */
-function places(text: string): Place[] {
-  if (!text) return []
+function places(key: string): Place[] {
+  if (!key) return []
+  const text = key.trim() // spaces count only in keys
   const out: Place[] = []
   for (const n of overview.value.data?.nodes ?? []) {
     const id = n.standing.node.id
-    if (nodeName(id).toLowerCase().startsWith(text.toLowerCase()))
+    if (text && nodeName(id).toLowerCase().startsWith(text.toLowerCase()))
       out.push({ text: `node ${nodeName(id)}`, to: 'nodes', params: { node: id } })
   }
   if (/^\d+$/.test(text)) out.push({ text: `range ${text}`, to: 'ranges', params: { search: text, range: text } })
   const keys: Place[] = [
-    { text: `keys with prefix ${text}`, to: 'keys', params: { prefix: text } },
-    { text: `key ${text}`, to: 'keys', params: { prefix: text.slice(0, text.lastIndexOf('/') + 1), key: text } },
+    { text: `keys with prefix ${key}`, to: 'keys', params: { prefix: key } },
+    { text: `key ${key}`, to: 'keys', params: { prefix: key.slice(0, key.lastIndexOf('/') + 1), key } },
   ]
   if (hasKeysOnly()) return keys
-  if (isViewer()) return [...out.slice(0, 5), ...keys] // a viewer cannot search ranges by key
+  if (isViewer()) return [...out.slice(0, 5), ...(mayHaveKeys() ? keys : [])] // a viewer cannot search ranges by key
   const tenants: Place = { text: `tenants matching ${text}`, to: 'tenants', params: { search: text } }
-  const ranges: Place = { text: `ranges matching ${text}`, to: 'ranges', params: { search: text } }
+  const ranges: Place = { text: `ranges matching ${key}`, to: 'ranges', params: { search: key } }
   return [...out.slice(0, 5), ...(text.includes('/') ? [...keys, ranges] : [ranges, ...keys]), tenants]
 }
 
@@ -167,7 +177,7 @@ function Search() {
     addEventListener('keydown', focus)
     return () => removeEventListener('keydown', focus)
   }, [])
-  const found = places(text.trim())
+  const found = places(text)
   const choose = (p: Place | undefined) => {
     if (!p) return
     go(p.to, p.params)
@@ -222,7 +232,7 @@ function Search() {
             onPointerDown={(e) => e.preventDefault()}
             onClick={() => choose(p)}
           >
-            {p.text}
+            <Exact text={p.text} />
           </div>
         ))}
       </div>
@@ -232,5 +242,7 @@ function Search() {
 
 watchAddress()
 watchIdle()
-// The pages know what they may offer before they are drawn.
-loadSession().finally(() => render(<Console />, document.getElementById('console') as HTMLElement))
+// The pages know what they may offer before they are drawn. If that fails, their own requests show why.
+loadSession()
+  .catch(() => {})
+  .then(() => render(<Console />, document.getElementById('console') as HTMLElement))

@@ -2,9 +2,9 @@
 
 import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
-import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks'
+import { useEffect, useState } from 'preact/hooks'
 import { Denied } from './access'
-import { denied } from './api'
+import { compacted, denied } from './api'
 import { type Bytes, boundText, fromBase64, keyText } from './bytes'
 import { isReadOnly, type Polled } from './data'
 import type { Tone } from './health'
@@ -20,10 +20,37 @@ export function Link(p: { to: Screen; params?: Params; title?: string; class?: s
   )
 }
 
+/** Stored text. Blanks that could be overlooked are marked: tabs, runs of spaces, and spaces at either end. */
+export function Exact({ text }: { text: string }) {
+  const parts = text.split(/((?<![\s\S]) +| +$| {2,}|\t+)/m)
+  return (
+    <>
+      {parts.map((part, i) =>
+        i % 2 ? (
+          <span key={i} class={part.startsWith(' ') ? 'spaces' : 'tabbed'}>
+            {part}
+          </span>
+        ) : (
+          part
+        ),
+      )}
+    </>
+  )
+}
+
+/** The text of a key, or of a part of one. */
+export function KeyText({ text }: { text: string }) {
+  return (
+    <bdi class="key">
+      <Exact text={text} />
+    </bdi>
+  )
+}
+
 /** A key, with escapes for what cannot be seen. */
 export function Key({ of }: { of: Bytes | string | undefined }) {
   const text = keyText(typeof of === 'string' || of === undefined ? fromBase64(of) : of)
-  return text === '' ? <span class="soft">first key</span> : <bdi class="key">{text}</bdi>
+  return text === '' ? <span class="soft">first key</span> : <KeyText text={text} />
 }
 
 /** A bound of a range, from its descriptor. For the end, `after` is the start. */
@@ -64,6 +91,7 @@ export function AsOf({ of, children }: { of: Polled<unknown>; children?: Compone
 /** What is shown in place of data: an error, or that it is being read. */
 export function Missing({ of }: { of: Polled<unknown> }) {
   if (of.error === denied) return <Denied />
+  if (of.error === compacted) return <p>{compacted}</p>
   if (of.error) {
     return (
       <p class="error" role="alert">
@@ -225,121 +253,6 @@ export function Copy({ text }: { text: string }) {
         {copied.value ? 'copied' : 'copy'}
       </button>
     </p>
-  )
-}
-
-export interface Proposal {
-  /** What changes, in sentences. */
-  lines: string[]
-  /** What to do if the operator agrees. It returns what was done. Absent: there is nothing to do. */
-  run?: () => Promise<string>
-}
-
-/**
- * Asks for a change: fields, the preview of the server for what they hold, and a button that does it. `look`
- * gives the preview, or undefined while a field is empty.
- */
-export function Change(p: {
-  title: string
-  verb: string
-  /** Stands for the fields: when it changes, there is another preview. */
-  fields: string
-  look: () => Promise<Proposal> | undefined
-  /** A name that has to be typed before. */
-  typed?: string | undefined
-  severe?: boolean | undefined
-  done: () => void
-  close: () => void
-  children?: ComponentChildren
-}) {
-  // What was proposed for other fields does not count, from the moment in which a field is changed.
-  const [last, setState] = useState<{ of: string; proposal?: Proposal; error?: string; busy?: boolean; said?: string }>({
-    of: '',
-  })
-  const state = last.of === p.fields ? last : { of: p.fields }
-  const [typed, setTyped] = useState('')
-  const box = useRef<HTMLFormElement>(null)
-  const title = useId()
-  const look = useRef(p.look)
-  look.current = p.look
-  useLayoutEffect(() => {
-    // before a fast typist goes on
-    const opener = document.activeElement
-    box.current?.querySelector<HTMLElement>('input, select, button')?.focus()
-    return () => {
-      if (opener instanceof HTMLElement && opener.isConnected && document.activeElement === document.body) opener.focus()
-    }
-  }, [])
-  useEffect(() => {
-    let gone = false
-    const of = p.fields
-    const timer = setTimeout(async () => {
-      try {
-        const proposal = await look.current()
-        if (!gone) setState(proposal ? { of, proposal } : { of })
-      } catch (e) {
-        if (!gone) setState({ of, error: (e as Error).message })
-      }
-    }, 150) // while somebody types
-    return () => {
-      gone = true
-      clearTimeout(timer)
-    }
-  }, [p.fields])
-  const ready = state.proposal?.run && !state.busy && !state.said && (!p.typed || typed === p.typed)
-  const submit = async (e: Event) => {
-    e.preventDefault()
-    if (!ready || !state.proposal?.run) return
-    const { of, proposal } = state
-    setState({ of, proposal, busy: true })
-    try {
-      setState({ of, proposal, said: await state.proposal.run() })
-      p.done()
-    } catch (e) {
-      setState({ of, proposal, error: (e as Error).message })
-    }
-  }
-  return (
-    <form
-      ref={box}
-      class={`change ${p.severe ? 'severe' : ''}`}
-      aria-labelledby={title}
-      onSubmit={submit}
-      onKeyDown={(e) => {
-        if (e.key !== 'Escape') return
-        e.stopPropagation()
-        p.close()
-      }}
-    >
-      <h2 id={title}>{p.title}</h2>
-      {!state.said && p.children}
-      <div aria-live="polite">
-        {state.said ? <p class="good">{state.said}</p> : state.proposal?.lines.map((l, i) => <p key={i}>{l}</p>)}
-        {state.error && <p class="error">{state.error}</p>}
-      </div>
-      {p.typed && !state.said && (
-        <label>
-          Type {p.typed} to confirm
-          <input value={typed} autocomplete="off" spellcheck={false} onInput={(e) => setTyped(e.currentTarget.value)} />
-        </label>
-      )}
-      <div class="buttons">
-        {state.said ? (
-          <button type="button" onClick={p.close}>
-            Close
-          </button>
-        ) : (
-          <>
-            <button type="button" onClick={p.close}>
-              Cancel
-            </button>
-            <button type="submit" class="main" disabled={!ready}>
-              {state.busy ? 'Working…' : p.verb}
-            </button>
-          </>
-        )}
-      </div>
-    </form>
   )
 }
 

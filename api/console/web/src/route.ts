@@ -11,13 +11,15 @@ export type Params = Record<string, string | undefined>
 
 export interface Route {
   screen: Screen
+  /** The address names no screen. */
+  home: boolean
   params: Record<string, string>
 }
 
 function read(): Route {
   const [path = '', query = ''] = location.hash.replace(/^#\/?/, '').split('?', 2)
   const screen = screens.find((s) => s === path) ?? 'overview'
-  return { screen, params: Object.fromEntries(new URLSearchParams(query)) }
+  return { screen, home: path === '', params: Object.fromEntries(new URLSearchParams(query)) }
 }
 
 export const route = signal(read())

@@ -3,6 +3,7 @@ import { test } from 'node:test'
 import {
   boundText,
   clean,
+  cleanText,
   compare,
   fromBase64,
   fromText,
@@ -13,9 +14,10 @@ import {
   spanText,
   toBase64,
 } from '../src/bytes'
-import { decode, difference } from '../src/decode'
+import { decode } from '../src/decode'
+import { difference, diffLines } from '../src/diff'
 import { cpuUsed, domainText, ruleTone, verdict } from '../src/health'
-import { compact, groups } from '../src/heatrows'
+import { areaOf, compact, groups, spotAt } from '../src/heatrows'
 import { record, type Sample } from '../src/samples'
 import { select, stateOf, tenantsOf } from '../src/tenants'
 import { duration, latency, size } from '../src/text'
@@ -59,6 +61,7 @@ test('ends of prefixes', () => {
 
 test('names have no invisible characters', () => {
   assert.equal(clean('n1\u202e\u0007<b>'), 'n1\\u202e\\a<b>')
+  assert.equal(cleanText('a\u202eb\nc'), 'a\\u202eb\nc')
 })
 
 const bytes = (n: number, value: Uint8Array) => join(Uint8Array.of((n << 3) | 2, value.length), value)
@@ -76,7 +79,6 @@ test('values are decoded', () => {
   ])
   assert.deepEqual(decode(fromText('{broken')), { kind: 'text', fields: undefined, text: '{broken' })
   assert.equal(decode(Uint8Array.of(0xff, 0)).kind, 'binary')
-  assert.equal(decode(fromText('a\u202eb\nc')).text, 'a\\u202eb\nc')
 
   const type = join(bytes(1, fromText('v1')), bytes(2, fromText('Pod')))
   const label = join(bytes(1, fromText('k8s-app')), bytes(2, fromText('dns')))
@@ -104,11 +106,47 @@ test('broken envelopes are no error', () => {
   }
 })
 
+test('the fields of JSON are as they are stored', () => {
+  const { kind, fields } = decode(fromText('{"b":9007199254740993,"2":[1.10,-0,1e400,[],{}],"b":"\\"x\\"","kind":"cat"}'))
+  assert.equal(kind, 'JSON')
+  assert.equal(
+    fields?.map((f) => `${f.path}=${f.value}`).join(' '),
+    'b=9007199254740993 2[0]=1.10 2[1]=-0 2[2]=1e400 2[3]=[] 2[4]={} b="x" kind=cat',
+  )
+  assert.equal(decode(fromText('['.repeat(5000) + ']'.repeat(5000))).kind, 'text')
+})
+
 test('differences', () => {
-  const lines = difference('a\nb\nc\nd\ne\nf\ng', 'a\nb\nc\nD\ne\nf\ng')?.map((c) => c.sign + c.line)
-  assert.deepEqual(lines, [' b', ' c', '-d', '+D', ' e', ' f'])
-  assert.deepEqual(difference('same', 'same'), [])
-  assert.equal(difference('x\n'.repeat(2000), 'y\n'.repeat(2000)), undefined)
+  const lines = (a: string, b: string) => diffLines(a, b)?.map((l) => l.sign + l.text)
+  assert.deepEqual(lines('a\nb\nc\nd\ne\nf\ng', 'a\nb\nc\nD\ne\nf\ng'), [' b', ' c', '-d', '+D', ' e', ' f'])
+  const middle = '\nx'.repeat(20_000)
+  assert.deepEqual(lines(`a${middle}\nz`, `A${middle}\nZ`), ['-a', '+A', ' x', ' x', '⋯', ' x', ' x', '-z', '+Z'])
+  assert.equal(lines('x\n'.repeat(2000), 'y\n'.repeat(2000)), undefined)
+})
+
+test('only equal bytes are unchanged, and a diff leads from one value to the other', () => {
+  let state = 11
+  const random = (n: number) => {
+    state = (state * 48271) % 0x7fffffff
+    return state % n
+  }
+  const pieces = ['[', ']', '1', ' ', '\n', '\r', '\\', 'r', '\0', ','].map(fromText)
+  const value = () => join(...Array.from({ length: random(6) }, () => pieces[random(pieces.length)] as Uint8Array))
+  const text = () => Array.from({ length: 1 + random(3) }, () => 'abc'[random(3)]).join('\n')
+  for (let i = 0; i < 20_000; i++) {
+    const [a, b] = [value(), value()]
+    const found = difference(a, b)
+    assert.equal(found === 'unchanged', compare(a, b) === 0, `${a} and ${b}`)
+    assert.ok(typeof found === 'string' || found.lines.some((l) => l.sign === '+' || l.sign === '-'), `${a} and ${b}`)
+    const [before, after] = [text(), text()]
+    const without = (sign: string) => diffLines(before, after)?.filter((l) => l.sign !== sign)
+    const rebuilt = ['+', '-'].map((sign) =>
+      without(sign)
+        ?.map((l) => l.text)
+        .join('\n'),
+    )
+    if (before !== after && before.length < 5 && after.length < 5) assert.deepEqual(rebuilt, [before, after])
+  }
 })
 
 test('durations and sizes print as in the CLI', () => {
@@ -142,56 +180,39 @@ test('the heat map folds gaps and unknown edges, and keeps totals', () => {
   assert.equal(compact(heatOf([['', -1]])).rows, undefined)
 })
 
-test('binary keys are grouped by the prefix that the server has inferred', () => {
-  const row = (kind: number, id: number) => ({
-    start: toBase64(Uint8Array.of(47, 0xfd, kind, id, 47)),
-    prefix: toBase64(Uint8Array.of(47, 0xfd, kind)),
-  })
-  const heat = heatOf([
-    ['', 4],
-    ['', 5],
-    ['', 1],
+test('keys that end in a zero byte are no gaps', () => {
+  const rows = heatOf([
+    ['/users/u9', 40],
+    ['k1\0', 1],
+    ['k2\0', 1],
   ])
-  const got = groups({ ...heat, rows: [row(65, 1), row(65, 2), row(67, 1)] })
+  assert.deepEqual(compact(rows).heat, [40, 1, 1])
+})
+
+test('the prefixes of the server label the first of their rows', () => {
+  const heat = heatOf([
+    ['/a/x/k', 4],
+    ['/a/z', 1],
+    ['/registry/pods/web/a', 1],
+  ])
+  heat.rows[2] = { start: toBase64(fromText('/registry/pods/web/a')), what: 'Pods web/a' }
+  const busiest = ['/a/x/', '/a/', '/registry/pods/web/', ''].map((p) => ({ prefix: toBase64(fromText(p)) }))
   assert.deepEqual(
-    got.map((g) => `${g.prefix} ${g.perSecond}`),
-    ['/\\xfdA 9', '/\\xfdC 1'],
+    groups(heat, busiest).map((g) => [g.label, g.row, g.rest]),
+    [
+      ['/a/x/', 0, false],
+      ['/a/', 1, true],
+      ['Pods web', 2, false],
+      ['other keys', -1, false],
+    ],
   )
 })
 
-test('the busiest prefix is found for any naming scheme', () => {
-  const busiest = (key: (i: number) => string) => {
-    const rows = Array.from({ length: 40 }, (_, i): [string, number] => [key(100 + i), 1])
-    const [first] = groups(heatOf([['/a/hot', 30], ...rows]))
-    return `${first?.prefix} ${first?.perSecond}`
-  }
-  for (const [prefix, suffix] of [
-    ['/app/users/', ''],
-    ['/app/users/', '/profile'],
-    ['session:', ''],
-    ['key', ''],
-  ])
-    assert.equal(
-      busiest((i) => `${prefix}${i}${suffix}`),
-      `${prefix} 40`,
-    )
-  const nested = groups(
-    heatOf([
-      ['/a/k', 1],
-      ['/a/k\0', 2],
-      ['/a/x/k\0', 4],
-      ['/a/x/z', 0],
-    ]),
-  )
-  assert.deepEqual(
-    nested.map((g) => [g.prefix, g.perSecond, g.rest]),
-    [
-      ['/a/x/', 6, false],
-      ['/a/', 1, true],
-    ],
-  )
-  const rows = [{ start: toBase64(fromText('/registry/pods/web/a')), what: 'Pods web/a' }]
-  assert.equal(groups({ ...heatOf([['', 1]]), rows })[0]?.label, 'Pods web')
+test('a selection is found again among other rows', () => {
+  const rowsAt = (keys: string) => heatOf([...keys].map((key): [string, number] => [key, 1]))
+  const spot = spotAt(rowsAt('aeh'), { row: 1, column: 0 })
+  assert.ok(spot)
+  assert.deepEqual(areaOf(rowsAt('abdfhk'), spot), { from: { row: 2, column: 0 }, to: { row: 3, column: 0 } })
 })
 
 test('the verdict is green only if nothing needs attention', () => {

@@ -4,47 +4,43 @@ import { useState } from 'preact/hooks'
 import { admin } from '../api'
 import { fromBase64, keyBytes, keyText, toBase64 } from '../bytes'
 import { nodeName, overview, usePoll } from '../data'
-import { type Area, type Cell, HeatMap, Scale } from '../heatmap'
-import { bound, compact, groups } from '../heatrows'
-import { AsOf, Key, Lacks, Link, Missing, Table, Tabs } from '../parts'
+import { HeatMap, Scale } from '../heatmap'
+import { type Area, areaOf, bound, compact, type Group, groups, type Spot, spotAt } from '../heatrows'
+import { AsOf, Key, KeyText, Lacks, Link, Missing, Table, Tabs } from '../parts'
 import { change, href, route } from '../route'
 import { num, percent, rate, size, time } from '../text'
-import type { HeatResponse as Data, HeatKind } from '../types'
+import type { HeatResponse as Data, HeatKind, HeatRow } from '../types'
 
 const kinds: Record<string, HeatKind> = { writes: 'HEAT_WRITES', reads: 'HEAT_READS', bytes: 'HEAT_BYTES', events: 'HEAT_EVENTS' }
 const spans: Record<string, number> = { '2h': 7200, '24h': 86_400, '14d': 14 * 86_400 }
 
+/** The most prefixes that are named beside the map, and in the table below it. */
+const labelsMax = 24
+const busiestListed = 5
+
+async function readHeat(params: Record<string, string>, signal: AbortSignal): Promise<{ table: Data; busiest: Group[] }> {
+  const { kind = 'writes', span = '2h', from, to, key = '', end = '', node, as } = params
+  const now = Math.floor(Date.now() / 1000)
+  const keys =
+    key || end ? { key: key ? toBase64(keyBytes(key)) : 'AA==', range_end: end ? toBase64(keyBytes(end)) : 'AA==' } : {}
+  const scope = { kind: kinds[kind], from_unix: from ?? String(now - (spans[span] ?? 7200)), node: node || undefined, ...keys }
+  // Columns are aligned to the minute, so two hours touch 121 of them.
+  const mapShape = { columns: innerWidth > 2000 ? 256 : innerWidth > 700 ? 121 : 61, rows: innerWidth > 700 ? 120 : 60 }
+  const shape = as === 'table' ? { columns: 8, rows: 60 } : mapShape
+  const table = compact(await admin<Data>('heat', { ...scope, to_unix: to ?? String(now), ...shape }, signal))
+  if (as === 'table' || !table.rows) return { table, busiest: [] }
+  // The rows of the map are too coarse to infer prefixes from, so this asks what `pontoon top prefixes` does.
+  const { prefixes = [] } = await admin<Data>('heat', { ...scope, to_unix: to, prefixes: labelsMax }, signal)
+  return { table, busiest: groups(table, prefixes) }
+}
+
 export function Heat() {
-  const { kind = 'writes', span = '2h', from, to, key = '', end = '', node = '', as, scale } = route.value.params
+  const { params } = route.value
+  const { kind = 'writes', span = '2h', from, to, key = '', end = '', node = '', as, scale } = params
   const table = as === 'table'
-  const polled = usePoll(
-    `heat ${[kind, span, from, to, key, end, node, table]}`,
-    (s) => {
-      const now = Math.floor(Date.now() / 1000)
-      const last = to ?? String(now)
-      const keys =
-        key || end ? { key: key ? toBase64(keyBytes(key)) : 'AA==', range_end: end ? toBase64(keyBytes(end)) : 'AA==' } : {}
-      // Columns are aligned to the minute, so two hours touch 121 of them.
-      const shape = table
-        ? { columns: 8, rows: 60 }
-        : { columns: innerWidth > 2000 ? 256 : innerWidth > 700 ? 121 : 61, rows: innerWidth > 700 ? 120 : 60 }
-      return admin<Data>(
-        'heat',
-        {
-          kind: kinds[kind],
-          from_unix: from ?? String(now - (spans[span] ?? 7200)),
-          to_unix: last,
-          node: node || undefined,
-          ...keys,
-          ...shape,
-        },
-        s,
-      ).then(compact)
-    },
-    to ? 0 : 30_000,
-  )
-  const [cell, setCell] = useState<Cell | undefined>(undefined)
-  const data = polled.data
+  const view = `heat ${[kind, span, from, to, key, end, node, table]}`
+  const polled = usePoll(view, (s) => readHeat(params, s), to ? 0 : 30_000)
+  const data = polled.data?.table
   const top = Math.max(0, ...(data?.heat ?? []))
   const amount = (n: number) => (kind === 'bytes' ? `${size(n)}/s` : `${rate(n)}/s`)
   const tabs = (name: string, ids: string[], now: string, to: (id: string) => Record<string, string | undefined>) => (
@@ -57,7 +53,6 @@ export function Heat() {
   const zoom = (a: Area) => {
     const columns = data?.columns ?? []
     const start = (row: number) => keyText(fromBase64(data?.rows?.[row]?.start))
-    setCell(undefined)
     change({
       from: columns[a.from.column]?.from_unix,
       to: columns[a.to.column]?.to_unix ?? columns[a.to.column + 1]?.from_unix,
@@ -100,29 +95,65 @@ export function Heat() {
         <p class="soft">No data for this time window. Nodes record activity once a minute.</p>
       )}
       {data && !table && !!data.rows?.length && (
-        <>
-          <HeatMap
-            heat={data}
-            top={top}
-            log={scale !== 'linear'}
-            cell={cell}
-            choose={setCell}
-            zoom={zoom}
-            out={whole}
-            back={() => zoomed && history.back()}
-          />
-          <div class="below">
-            <Readout data={data} cell={cell} amount={amount} kind={kind} />
-            <Busiest data={data} amount={amount} />
-          </div>
-        </>
+        <Explorer
+          key={view}
+          data={data}
+          busiest={polled.data?.busiest ?? []}
+          top={top}
+          amount={amount}
+          zoom={zoom}
+          out={whole}
+          back={() => zoomed && history.back()}
+        />
       )}
       {data && table && <Numbers data={data} amount={amount} />}
     </>
   )
 }
 
-const columnEnd = (data: Data, c: number) => num(data.columns?.[c]?.to_unix ?? data.columns?.[c + 1]?.from_unix) * 1000
+/** The map, and what is selected in it. The pointer only previews cells, and only while none is selected. */
+function Explorer(p: {
+  data: Data
+  busiest: Group[]
+  top: number
+  amount: (n: number) => string
+  zoom: (area: Area) => void
+  out: () => void
+  back: () => void
+}) {
+  const { kind = 'writes', scale } = route.value.params
+  const [selected, setSelected] = useState<Spot | undefined>(undefined)
+  const [hovered, setHovered] = useState<Spot | undefined>(undefined)
+  const spot = selected ?? hovered
+  const clear = () => setSelected(undefined)
+  return (
+    <>
+      <HeatMap
+        heat={p.data}
+        groups={p.busiest}
+        top={p.top}
+        log={scale !== 'linear'}
+        marked={spot && areaOf(p.data, spot)}
+        hover={(cell) => setHovered(cell && !selected ? spotAt(p.data, cell) : undefined)}
+        select={(cell) => setSelected(spotAt(p.data, cell))}
+        zoom={p.zoom}
+        out={p.out}
+        back={selected ? clear : p.back}
+      />
+      <div class="below">
+        <div class="readout" aria-live="polite">
+          {spot && <Readout spot={spot} amount={p.amount} kind={kind} />}
+          {selected ? (
+            <Leads row={selected.row} clear={clear} />
+          ) : (
+            <p class="soft">Click a cell or use the arrow keys to select it. Drag to zoom.</p>
+          )}
+        </div>
+        <Busiest all={p.busiest} amount={p.amount} />
+      </div>
+    </>
+  )
+}
 
 function Start({ of }: { of: string | undefined }) {
   const { key, after } = bound(of)
@@ -134,85 +165,77 @@ function Start({ of }: { of: string | undefined }) {
   )
 }
 
-function Busiest({ data, amount }: { data: Data; amount: (n: number) => string }) {
-  const all = groups(data)
-  const total = all.reduce((sum, g) => sum + g.perSecond, 0)
+function Busiest({ all, amount }: { all: Group[]; amount: (n: number) => string }) {
   return (
     <Table
       name="Busiest prefixes"
-      rows={all.slice(0, 5)}
+      rows={all.slice(0, busiestListed)}
       id={(g) => g.prefix}
-      empty="No activity in this time window."
+      empty="No prefix has been recorded for this time window."
       columns={[
         {
           head: 'Busiest prefixes',
           cell: (g) => (
-            <Link to="keys" params={{ prefix: g.prefix }} class="key">
-              <bdi>{g.prefix || g.label}</bdi>
+            <Link to="keys" params={{ prefix: g.prefix }}>
+              <KeyText text={g.prefix || g.label} />
               {g.rest && ' (other keys)'}
             </Link>
           ),
         },
         { head: 'Average', cell: (g) => amount(g.perSecond), kind: 'num' },
-        { head: 'Share', cell: (g) => percent(g.perSecond / total), kind: 'num' },
+        { head: 'Share', cell: (g) => percent(g.share), kind: 'num' },
       ]}
     />
   )
 }
 
-/** What the chosen cell is. */
-function Readout({
-  data,
-  cell,
-  amount,
-  kind,
-}: {
-  data: Data
-  cell: Cell | undefined
-  amount: (n: number) => string
-  kind: string
-}) {
-  const row = cell && data.rows?.[cell.row]
-  const column = cell && data.columns?.[cell.column]
-  if (!cell || !row || !column) return <p class="readout soft">Hover over the map or use the arrow keys. Drag to zoom.</p>
-  const width = num(data.columns?.length)
-  const value = data.heat?.[cell.row * width + cell.column] ?? -1
-  const all = (data.rows ?? []).reduce((sum, _, r) => sum + Math.max(0, data.heat?.[r * width + cell.column] ?? 0), 0)
-  const start = keyText(fromBase64(row.start))
-  const next = data.rows?.[cell.row + 1]?.start
+/** The load, time and keys of a cell. */
+function Readout({ spot, amount, kind }: { spot: Spot; amount: (n: number) => string; kind: string }) {
+  const { row, end, column, value, total } = spot
   return (
-    <div class="readout" aria-live="polite">
+    <>
       <p>
         <b>{value < 0 ? 'unknown' : amount(value)}</b> {kind}
-        {value > 0 && all > 0 && `, ${percent(value / all)} of total`} · {time(num(column.from_unix) * 1000, false)} –{' '}
-        {time(columnEnd(data, cell.column), false)}
+        {value > 0 && `, ${percent(value / total)} of total`} · {time(num(column.from_unix) * 1000, false)} –{' '}
+        {time(num(column.to_unix) * 1000, false)}
         {num(column.revision) > 0 && <span class="soft"> · revision {column.revision}</span>}
       </p>
       <p>
         {row.what && <>{row.what}: </>}
         <Start of={row.start} />{' '}
-        {next && (
+        {end && (
           <>
-            {bound(next).after ? 'through' : 'to'} <Key of={bound(next).key} />
+            {bound(end).after ? 'through' : 'to'} <Key of={bound(end).key} />
           </>
         )}
       </p>
-      <p class="links">
-        {num(row.range_id) > 0 && (
-          <Link to="ranges" params={{ search: row.range_id, range: row.range_id }}>
-            range {row.range_id}
-          </Link>
-        )}
-        <Link to="keys" params={{ prefix: start.slice(0, start.lastIndexOf('/') + 1) }}>
-          keys
+    </>
+  )
+}
+
+/** Where to go from the selected row. */
+function Leads({ row, clear }: { row: HeatRow; clear: () => void }) {
+  const start = keyText(fromBase64(row.start))
+  const range = num(row.range_id) > 0 ? { search: row.range_id, range: row.range_id } : undefined
+  return (
+    <p class="links">
+      {range && (
+        <Link to="ranges" params={range}>
+          range {row.range_id}
         </Link>
-        {num(row.range_id) > 0 && start && (
-          <Link to="ranges" params={{ search: row.range_id, range: row.range_id, do: 'split', at: start }}>
-            split here
-          </Link>
-        )}
-      </p>
-    </div>
+      )}
+      <Link to="keys" params={{ prefix: start.slice(0, start.lastIndexOf('/') + 1) }}>
+        keys
+      </Link>
+      {range && start && (
+        <Link to="ranges" params={{ ...range, do: 'split', at: start }}>
+          split here
+        </Link>
+      )}
+      <button type="button" class="link" onClick={clear}>
+        clear selection
+      </button>
+    </p>
   )
 }
 

@@ -2,8 +2,9 @@
 
 import { admin } from '../api'
 import { addressed, fromBase64, fromText, keyText, toBase64 } from '../bytes'
+import { Change, type Proposal } from '../change'
 import { isReadOnly, nodeName, usePoll } from '../data'
-import { Acts, AsOf, Change, Link, Meter, Missing, type Proposal, Prose, Table } from '../parts'
+import { Acts, AsOf, Link, Meter, Missing, Prose, Table } from '../parts'
 import { change, route } from '../route'
 import { count, duration, num, percent, plural, sentence, size, time } from '../text'
 import type {
@@ -55,7 +56,7 @@ export function Plan() {
       )}
       {act === 'settings' && <Settings />}
       {act?.startsWith('end ') && (
-        <End job={jobs.find((j) => `end ${j.id}` === act)} close={() => open(undefined)} done={plan.reload} />
+        <End key={act} job={jobs.find((j) => `end ${j.id}` === act)} close={() => open(undefined)} done={plan.reload} />
       )}
       <Missing of={plan} />
       {data && (

@@ -3,9 +3,10 @@
 import { useState } from 'preact/hooks'
 import { admin } from '../api'
 import { addressed, fromBase64, keyBytes, keyText, spanText, toBase64 } from '../bytes'
+import { Change, type Proposal } from '../change'
 import { isViewer, nodeName, nodeOf, overview, usePoll } from '../data'
 import { rangeTone } from '../health'
-import { Acts, AsOf, Bound, Change, type Column, Key, Lacks, Link, Missing, type Proposal, SortBy, Table } from '../parts'
+import { Acts, AsOf, Bound, type Column, Key, Lacks, Link, Missing, SortBy, Table } from '../parts'
 import { change, href, route } from '../route'
 import { count, plural, rate, size } from '../text'
 import type {
@@ -25,7 +26,7 @@ export function Ranges() {
   const body = { order: order.toUpperCase(), search, after, limit: pageSize }
   const ranges = usePoll(`ranges ${JSON.stringify(body)}`, (s) => admin<Data>('ranges', body, s), 5000)
   const data = ranges.data
-  const open = (id: string | undefined) => change({ range: id, do: undefined }, true)
+  const open = (id: string | undefined) => change({ range: id, do: undefined, at: undefined }, true)
   return (
     <>
       <h1>Ranges</h1>
@@ -152,26 +153,44 @@ function sentences(c: RangeChange): string[] {
   return [`Before: ${(c.before ?? []).map(text).join('; ')}.`, `After: ${(c.after ?? []).map(text).join('; ')}.`]
 }
 
-/** A change that the server previews, and then makes with the same request. `more` adds to it what the preview has said. */
-async function propose(method: string, body: object, more: (preview: RangeChange) => object = () => ({})): Promise<Proposal> {
-  const preview = await admin<RangeChange>(method, { ...body, preview: true })
-  if (method === 'range/split' && preview.after?.length === 1) return { lines: sentences(preview) } // it is cut there already
-  return {
-    lines: sentences(preview),
-    run: async () =>
-      (await admin<RangeChange>(method, { ...body, ...more(preview) })).lines?.join(' ') || 'The operation has started.',
-  }
+/** A change that the server has previewed, and makes with the same request. */
+function proposal(method: string, body: object, preview: RangeChange): Proposal {
+  const run = async () => (await admin<RangeChange>(method, body)).lines?.join(' ') || 'The operation has started.'
+  return { lines: sentences(preview), run }
+}
+
+const previewOf = (method: string, body: object) => admin<RangeChange>(method, { ...body, preview: true })
+
+const propose = async (method: string, body: object) => proposal(method, body, await previewOf(method, body))
+
+async function proposeMerge(d: Descriptor): Promise<Proposal> {
+  const body = { range_id: d.id, align: true }
+  const preview = await previewOf('range/merge', body)
+  return proposal('range/merge', { ...body, other: preview.before?.[1]?.id }, preview)
+}
+
+/** A request to split names only a key, and the server splits whichever range has it. */
+async function proposeSplit(d: Descriptor, key: string): Promise<Proposal> {
+  const body = { key: toBase64(keyBytes(key)) }
+  const preview = await previewOf('range/split', body)
+  const holder = preview.before?.[0]?.id
+  if (holder !== d.id) return { lines: [], refusal: `The key is not in range ${d.id}, but in range ${holder}.` }
+  const alreadySplit = preview.after?.length === 1
+  return alreadySplit ? { lines: sentences(preview) } : proposal('range/split', body, preview)
 }
 
 function Detail({ row, reload }: { row: RangeRow; reload: () => void }) {
   const d = row.range
   const act = route.value.params.do
-  const open = (to: string | undefined) => change({ do: to }, true)
+  const open = (to: string | undefined) => change({ do: to, at: undefined }, true)
   const show = usePoll(`range ${d.id}`, (s) => admin<RangeShowResponse>('range/show', { range_id: d.id }, s), 5000)
   const start = addressed(fromBase64(d.start))
   const ends = { close: () => open(undefined), done: reload }
   const users = start.user
-  const acts: (string | [string, string])[] = [...(users ? ['split', 'merge'] : []), 'move', ['lead', 'transfer leader'], 'why']
+  const isPlacementGroup = !d.start // it has no keys, and places itself
+  const acts: (string | [string, string])[] = users ? ['split', 'merge'] : []
+  if (!isPlacementGroup) acts.push('move', ['lead', 'transfer leader'])
+  acts.push('why')
   return (
     <div class="panel">
       <p class="links">
@@ -194,7 +213,7 @@ function Detail({ row, reload }: { row: RangeRow; reload: () => void }) {
           verb="Merge"
           fields={d.id}
           {...ends}
-          look={() => propose('range/merge', { range_id: d.id, align: true }, (p) => ({ other: p.before?.[1]?.id }))}
+          look={() => proposeMerge(d)}
         />
       )}
       {act === 'lead' && <Lead row={row} {...ends} />}
@@ -264,7 +283,7 @@ function Split({ d, ...ends }: { d: Descriptor } & Ends) {
       verb="Split"
       fields={key}
       {...ends}
-      look={() => (key ? propose('range/split', { key: toBase64(keyBytes(key)) }) : undefined)}
+      look={() => (key ? proposeSplit(d, key) : undefined)}
     >
       <label>
         Split key{' '}
