@@ -325,6 +325,9 @@ func (r *Response) Awaited(byOtherConn bool) bool {
 // blocksLocked reports whether the response is a reason why another has to wait. A party that has used up its own share
 // waits only for itself.
 func (r *Response) blocksLocked(w *waiter) bool {
+	if r.lane == expressLane {
+		return false // no response in the line gets that memory
+	}
 	b, other := r.broker, w.response
 	oversized := other.oversizedLocked(w.bytes)
 	if b.mu.sending.overdraft == r {

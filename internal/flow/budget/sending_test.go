@@ -161,6 +161,7 @@ func TestAwaited(t *testing.T) {
 		responses["slow"] = flood(t, b, "a", true)[0]
 		check("a slow one waits", "slow")
 		flood(t, b, "a", false)
+		responses["express"] = admit("a", 64<<10)
 		check("a prompt one waits", "slow", "prompt")
 		admit("d", 200<<20)
 		check("one exceeds the class", "slow", "prompt", "overdraft")
