@@ -204,6 +204,32 @@ func TestStreamOwesFirstResponse(t *testing.T) {
 	})
 }
 
+// TestWaitForMemoryKeepsGrace: a paused client's buffers take the small start of a replay, and would lose it with the
+// stream. So the large response behind it is protected, however long it has waited for memory.
+func TestWaitForMemoryKeepsGrace(t *testing.T) {
+	memory := budget.New(64 << 20)
+	inBubble(t, Config{Memory: memory}, func(s *service) {
+		first := s.burst("a", 1, 100)
+		s.burst("a", 2, 400<<10)
+		release := occupy(memory, "", true)
+		st, transport, end := s.withTransport("")
+		defer end()
+		st.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: int64(first)})
+		<-st.resps
+		s.awaitRevisions(st, first, 1)
+		time.Sleep(5 * time.Second)
+		release()
+		owes := *transport.Owes.Load()
+		for i, want := range []bool{true, false} {
+			time.Sleep(2 * time.Second)
+			if owes() != want {
+				s.t.Errorf("large response %d counts as owed: %v", i, !want)
+			}
+			s.awaitRevisions(st, first+1+ids.Revision(i), 1)
+		}
+	})
+}
+
 // wantResponses checks the revisions and headers of a stream's next responses.
 func (s *service) wantResponses(st *fakeStream, forms ...string) {
 	s.t.Helper()

@@ -38,7 +38,7 @@ type admission struct {
 	handoff *budget.Handoff
 	wasSlow bool        // the last one took longer than slowAfter
 	repaid  time.Time   // when the last owed response was sent
-	inGrace atomic.Bool // the one in the transport was sent within owedGrace of that
+	inGrace atomic.Bool // the one in the transport was due within owedGrace of that
 }
 
 // waitList has rewound watchers that wait for memory. While it is not empty, a goroutine gives them their turns.
@@ -62,9 +62,14 @@ func (u unadmitted) endIfCanceledLocked() (canceled bool) {
 	return canceled
 }
 
+// isOwed reports whether an item is a watcher's first response of history, or counts as one; see owedGrace.
+func (a *admission) isOwed(it *item) bool {
+	return it.replays() && (!it.w.answered || it.w.waitedOwed || time.Since(a.repaid) < owedGrace)
+}
+
 // isSlow reports whether an item's client may keep its memory for long.
 func (a *admission) isSlow(it *item) bool {
-	owed := it.replays() && (!it.w.answered || time.Since(a.repaid) < owedGrace)
+	owed := a.isOwed(it)
 	return owed || a.wasSlow
 }
 
@@ -74,6 +79,7 @@ func (st *Stream) newMemory(slow bool) *budget.Response {
 
 // awaitMemory drops an item and all later ones of its watcher, until there is memory for a response of that size.
 func (st *Stream) awaitMemory(it *item, bytes int64) {
+	owed := st.admission.isOwed(it)
 	slow := st.admission.isSlow(it)
 	f := st.rewind(it.w, it.first())
 	if f.next == nil {
@@ -84,6 +90,7 @@ func (st *Stream) awaitMemory(it *item, bytes int64) {
 	c.Watcher().SetState(behind)
 	st.mu.Lock()
 	defer st.mu.Unlock()
+	f.next.waitedOwed = owed
 	l := &st.mu.waitingPrompt
 	if slow {
 		l = &st.mu.waitingSlow
@@ -136,6 +143,18 @@ func (st *Stream) endTurnLocked(w *Watcher) (memory *budget.Response) {
 		}
 	}
 	return memory
+}
+
+// noteAdmitted records whether the large response that goes to the transport is protected like an owed one. A wait for
+// memory does not end the grace, because the client has had nothing to read meanwhile.
+func (st *Stream) noteAdmitted(it *item) {
+	a := &st.admission
+	a.inGrace.Store(a.isOwed(it) || time.Since(a.repaid) < owedGrace)
+	if it.w.waitedOwed {
+		st.mu.Lock()
+		defer st.mu.Unlock()
+		it.w.waitedOwed = false
+	}
 }
 
 // noteAnswered records that a watcher has been sent its first events or its cancellation.

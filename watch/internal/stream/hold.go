@@ -252,6 +252,7 @@ func (st *Stream) rewindLocked(w *Watcher, from ids.Revision) freed {
 	next.Start = w.Start
 	next.created = w.created
 	next.answered = w.answered
+	next.waitedOwed = w.waitedOwed
 	next.lagging = w.lagging
 	next.Flags = w.Flags
 	next.due = true

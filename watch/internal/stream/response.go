@@ -269,7 +269,7 @@ func (r *response) transmit() error {
 		buffers.Check() // they have to give way
 	}
 	begun := time.Now()
-	a.inGrace.Store(begun.Sub(a.repaid) < owedGrace)
+	st.noteAdmitted(r.it)
 	a.handoff.Memory = r.memory
 	err := r.send()
 	a.handoff.Memory = nil

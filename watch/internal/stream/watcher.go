@@ -69,6 +69,8 @@ type Watcher struct {
 
 	lagging  bool // guarded by st.mu: its stream was full, and it has not been synced since
 	answered bool // it was sent a whole revision, or its cancellation; written by the sender, under st.mu
+	// waitedOwed says that its next large response counted as owed when it began to wait for memory. It is written like answered.
+	waitedOwed bool
 }
 
 // Span returns the addressed keys that are watched.
