@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -32,6 +33,7 @@ type Deletion struct {
 	e        *Engine
 	reserved atomic.Bool // is durable
 	stale    atomic.Bool // the tables have changed since the estimate
+	loaded   atomic.Bool // the first estimate has waited for Pebble's statistics
 
 	updating   sync.Mutex
 	estimate   atomic.Pointer[deletionEstimate]
@@ -43,6 +45,8 @@ type deletionEstimate struct {
 	liveKeys int64
 	bytes    int64
 	versions []tableCost // of the tables with user keys
+	// incomplete means that it leaves out tables whose statistics were not loaded yet.
+	incomplete bool
 }
 
 // tableCost is the cost of deleting the records of one table.
@@ -115,6 +119,19 @@ func (d *Deletion) BytesPerKey() float64 {
 	return float64(estimate.bytes) / float64(max(estimate.liveKeys, 1))
 }
 
+// follow updates the estimate. After a restart, Pebble loads the statistics of its tables in the background. Without them,
+// a full node would report free space, so the first estimate waits for them.
+func (d *Deletion) follow(liveKeys int64) {
+	d.update(liveKeys)
+	for wait := time.Millisecond; !d.loaded.Load() && d.estimate.Load().incomplete && wait < estimateTimeout/2; wait *= 2 {
+		if !pause(d.e.working, wait) {
+			return
+		}
+		d.update(liveKeys)
+	}
+	d.loaded.Store(true)
+}
+
 func (d *Deletion) update(liveKeys int64) {
 	d.updating.Lock()
 	defer d.updating.Unlock()
@@ -127,12 +144,14 @@ func (d *Deletion) update(liveKeys int64) {
 	}
 	defer pin.Close()
 
+	var incomplete bool
 	var systemBytes float64
 	var versions, leaseIndex []tableCost
 	for i := range tables {
 		t := &tables[i]
 		switch {
 		case !t.estimated:
+			incomplete = true
 			d.stale.Store(true)
 		case t.records <= t.deletions:
 		case t.last[0] == classSystem:
@@ -147,7 +166,9 @@ func (d *Deletion) update(liveKeys int64) {
 	slices.SortStableFunc(versions, mostExpensiveFirst)
 	slices.SortStableFunc(leaseIndex, mostExpensiveFirst)
 	total := int64(systemBytes) + costOfKeys(versions, liveKeys) + costOfKeys(leaseIndex, liveKeys)
-	d.estimate.Store(&deletionEstimate{liveKeys: liveKeys, bytes: max(total-smallDeletionBytes, 0), versions: versions})
+	d.estimate.Store(&deletionEstimate{
+		liveKeys: liveKeys, bytes: max(total-smallDeletionBytes, 0), versions: versions, incomplete: incomplete,
+	})
 }
 
 // deletionCost leaves out Pebble's own tombstones, which need no deletion.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -161,6 +162,32 @@ func TestDeletionReserve(t *testing.T) {
 		w.e.FollowSpace(w.keys)
 		if lacks := w.e.Deletion.LacksBytes(); lacks != 0 {
 			t.Errorf("%d bytes are still missing", lacks)
+		}
+	})
+}
+
+// TestCostOfDeletionAfterRestart: the first measurement includes all tables, although their statistics load slowly.
+func TestCostOfDeletionAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := Config{Dir: "data", FS: vfs.NewMem(), KeepGarbage: true}
+		w := &shapedWriter{dataShape: dataShape{randomBytes: 500}, t: t, e: must(Open(cfg)), rnd: newRand(t)}
+		for w.keys < 2000 {
+			w.write()
+		}
+		check(t, compactAll(w.e))
+		check(t, w.e.Close())
+
+		cfg.FS = errorfs.Wrap(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind == errorfs.OpFileReadAt && isTable(op.Path) && calledBy("collectTableStats") {
+				time.Sleep(100 * time.Millisecond)
+			}
+			return nil
+		}))
+		e := must(Open(cfg))
+		defer e.Close()
+		e.FollowSpace(w.keys)
+		if cost := e.Deletion.Bytes(); cost < 900<<10 {
+			t.Errorf("the cost is %d bytes, want about 1 MB", cost)
 		}
 	})
 }

@@ -125,7 +125,7 @@ func Open(cfg Config) (*Engine, error) {
 	if err != nil {
 		return nil, errors.Join(openError(e.dir, cmp.Or(e.Err(), err)), lock.Close())
 	}
-	e.capacity = cfg.capacity(e.fileSystemFree)
+	e.capacity = cfg.capacity(e.FileSystemFree)
 	cfg.fitMemTable(e.capacity)
 	e.disk = newDisk(e, sums)
 	e.disk.reads = newReadHistogram(cfg.Name)

@@ -12,12 +12,12 @@ const unlimited = math.MaxInt64 / 4
 // DiskFree returns the free and the total bytes of the data directory's file system. The space that is reserved for
 // deleting the data does not count as free; see Deletion. As in df, what is kept for root or for others is in neither.
 func (e *Engine) DiskFree() (free, total uint64, err error) {
-	free, total, err = e.fileSystemFree()
+	free, total, err = e.FileSystemFree()
 	return free - min(free, uint64(e.Deletion.reservedBytes())), total, err
 }
 
-// fileSystemFree is DiskFree for the work that frees space, which may use all of it.
-func (e *Engine) fileSystemFree() (free, total uint64, err error) {
+// FileSystemFree is DiskFree for the work that frees space or restores a quorum, which may use all of it.
+func (e *Engine) FileSystemFree() (free, total uint64, err error) {
 	if e.diskFree != nil {
 		return e.diskFree()
 	}
@@ -28,7 +28,7 @@ func (e *Engine) fileSystemFree() (free, total uint64, err error) {
 // FollowSpace updates the cost of deletion for the number of live keys in all replicas, and lets the engine react to
 // changes of the free space. Other programs cause those without notice, so the owner calls it before each measurement.
 func (e *Engine) FollowSpace(liveKeys int64) {
-	e.Deletion.update(liveKeys)
+	e.Deletion.follow(liveKeys)
 	disk := e.measureDisk()
 	e.Deletion.compareWith(disk)
 	e.reclaimer.follow(min(disk.room, e.quotaRoom()))
@@ -48,7 +48,7 @@ type diskSpace struct {
 
 func (e *Engine) measureDisk() diskSpace {
 	disk := diskSpace{free: unlimited, room: unlimited, spare: unlimited}
-	if free, capacity, err := e.fileSystemFree(); err == nil && capacity > 0 {
+	if free, capacity, err := e.FileSystemFree(); err == nil && capacity > 0 {
 		disk.free = int64(min(free, unlimited))
 		disk.reserve = int64(diskio.Reserve(capacity))
 		unreserved := disk.free - e.Deletion.reservedBytes()

@@ -91,7 +91,7 @@ const (
 
 // AdmitReplay decides about an append, and renews the claim of its replay.
 func (r *Receiver) AdmitReplay(a Append) Admission {
-	free, capacity, err := r.env.Engine.DiskFree()
+	free, capacity, err := r.diskFree(a.Rest.ForQuorum)
 	if err != nil || capacity == 0 {
 		return Admitted // unknown
 	}
@@ -106,7 +106,7 @@ func (r *Receiver) AdmitReplay(a Append) Admission {
 // ReplacementBytes returns the size below which a snapshot should replace a refused replay. It has to take less space,
 // and to fit: otherwise the leader would give up a log that may fit later, for a snapshot that grows with each write.
 func (r *Receiver) ReplacementBytes(a Append) int64 {
-	free, capacity, _ := r.env.Engine.DiskFree()
+	free, capacity, _ := r.diskFree(a.Rest.ForQuorum)
 	fits := max(r.roomFor(free, capacity, a.Rest.ForQuorum).spare, int64(smallBytes.Get()))
 	return min(a.NeededBytes(), fits)
 }

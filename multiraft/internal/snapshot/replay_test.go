@@ -2,12 +2,15 @@ package snapshot
 
 import (
 	"context"
+	"crypto/rand"
+	"errors"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
 )
 
 func TestReplayEncoding(t *testing.T) {
@@ -166,6 +169,46 @@ func TestRetryOutlastsDefragmentation(t *testing.T) {
 		refuse(time.Second)
 		if passes.Load() != 2 {
 			t.Errorf("after the snapshot, %d defragmentations have begun", passes.Load())
+		}
+	})
+}
+
+// reserveForDeletion stores 16 MiB of keys, and reserves the space to delete them.
+func reserveForDeletion(t *testing.T, e *storage.Engine) {
+	const keys = 16 << 10
+	writes := storage.NewWriteSet()
+	defer writes.Release()
+	key := make([]byte, 1<<10)
+	for range keys {
+		rand.Read(key)
+		writes.PutVersion(ids.UserKey(key), &storage.Version{Mod: 2, Create: 2, Version: 1})
+	}
+	b := e.NewBatch()
+	defer b.Close()
+	if err := errors.Join(b.ApplyWrites(writes.Bytes()), b.Commit(false), e.Flush(), e.Deletion.Reserve()); err != nil {
+		t.Fatal(err)
+	}
+	e.FollowSpace(keys)
+}
+
+// TestQuorumTakesDeletionReserve: only a range without quorum may use the space that is reserved for deleting the keys.
+func TestQuorumTakesDeletionReserve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		p.free.Store(1 << 30)
+		reserveForDeletion(t, p.receiver.env.Engine)
+		p.free.Store(15 << 20)
+		replay := replayOf(3, 2)
+		p.expect(t, "a replay whose range has quorum", replay, Refused)
+		replay.Rest.ForQuorum = true
+		if got := p.receiver.AdmitReplay(replay); got != Admitted {
+			t.Errorf("the admission of a replay for quorum is %d", got)
+		}
+		if err := <-p.start(Job{Range: 5}); err == nil || !LacksSpace(err) {
+			t.Errorf("a snapshot whose range has quorum: %v", err)
+		}
+		if err := <-p.start(Job{Range: 4, ForQuorum: true}); err != nil {
+			t.Errorf("a snapshot for quorum: %v", err)
 		}
 	})
 }

@@ -66,6 +66,15 @@ type room struct {
 	forQuorum bool
 }
 
+// diskFree measures the disk for a snapshot or replay. A range without quorum cannot delete its keys either, so it may take
+// the space that is reserved for that.
+func (r *Receiver) diskFree(forQuorum bool) (free, capacity uint64, err error) {
+	if forQuorum {
+		return r.env.Engine.FileSystemFree()
+	}
+	return r.env.Engine.DiskFree()
+}
+
 func (r *Receiver) roomFor(free, capacity uint64, forQuorum bool) room {
 	reserve := int64(diskio.Reserve(capacity))
 	disk := room{
@@ -87,7 +96,7 @@ func (r room) lacks(bytes int64) int64 { return bytes + r.keep - r.free }
 
 // claimSpace admits a snapshot if it fits beside the snapshots and replays that were admitted earlier.
 func (r *Receiver) claimSpace(in *incoming) error {
-	free, capacity, err := r.env.Engine.DiskFree()
+	free, capacity, err := r.diskFree(in.header.ForQuorum)
 	if err != nil || capacity == 0 {
 		return nil // unknown
 	}
@@ -167,7 +176,7 @@ func (r *Receiver) checkSpace(in *incoming, received int64, chunkBytes int) erro
 		return nil
 	}
 	least := max(in.freeMin, uint64(chunkBytes))
-	if free, capacity, err := r.env.Engine.DiskFree(); err == nil && capacity > 0 && free < least {
+	if free, capacity, err := r.diskFree(in.header.ForQuorum); err == nil && capacity > 0 && free < least {
 		// Twice freeMin has to stay free; see claimSpace. If the estimate was too low, the rest is unknown.
 		in.lacks = int64(in.freeMin+least-free) + max(in.header.Bytes-received, 0)
 		return fmt.Errorf("%w: only %s is free after %s of the snapshot", errNoSpace, humanize.Bytes(free), humanize.Bytes(uint64(received)))
