@@ -44,12 +44,21 @@ test('a user without a role for the cluster begins at their keys, and nothing is
   }
 })
 
-test('an operator begins at the overview, and is not offered Keys', async () => {
+test('an operator is offered what the role permits, and nothing else', async () => {
   await cluster.call('v3/auth/user/add', { name: 'ops', password: 'pass' })
   await cluster.call('v3/auth/user/grant', { user: 'ops', role: 'pontoon:operator' })
   const page = await logIn(browser, cluster.url, 'ops')
   await page.getByText('1 of 1').waitFor()
   assert.equal(await page.getByRole('navigation', { name: 'Main' }).getByText('Keys').count(), 0)
+  page.faults.length = 0 // the request before the login
+  for (const view of ['heat', 'tenants', 'nodes', 'plan?do=settings', 'rules', 'activity']) {
+    await show(page, cluster.url, view)
+    await check(page, `${view} as an operator`) // no request was denied
+  }
+  const views = await page.getByRole('navigation', { name: 'Activity' }).getByRole('link').allTextContents()
+  assert.deepEqual(views, ['slow requests', 'users', 'watchers', 'transactions'])
+  await show(page, cluster.url, 'nodes')
+  assert.ok((await page.locator('main').getByText('drain', { exact: true }).count()) > 0)
   await page.context().close()
 })
 

@@ -3,7 +3,7 @@
 import { useEffect } from 'preact/hooks'
 import { admin, call, denied, rolesOf, session, user } from './api'
 import { fromBase64, keyText } from './bytes'
-import { usePoll } from './data'
+import { isOperator, usePoll } from './data'
 import { href, rootScreens, route } from './route'
 import type { KeysResponse } from './types'
 
@@ -91,7 +91,11 @@ export function Denied() {
       <h2>{name ? `User ${name}` : 'This user'} cannot view this</h2>
       {screen === 'keys' && <p>Listing a prefix requires read permission on all of its keys.</p>}
       {screen !== 'keys' && tenant && <p>This page is about the whole cluster. A tenant can view only its own keys.</p>}
-      {rootOnly && checked && !tenant && <p>This page shows keys from the whole cluster, so it requires the root role.</p>}
+      {rootOnly && checked && !tenant && (
+        <p>
+          This page shows keys from the whole cluster, so it requires the root role{isOperator() ? '' : ' or pontoon:operator'}.
+        </p>
+      )}
       {screen !== 'keys' && !rootOnly && checked && !tenant && (
         <>
           <p>

@@ -65,6 +65,9 @@ export const overview = signal<Polled<OverviewResponse>>({ at: 0, reload: () => 
 /** Whether the user has only the viewer role, which sees no keys. */
 export const isViewer = (): boolean => !!overview.value.data?.keys_hidden
 
+/** Whether the user has the operator role, but not root. */
+export const isOperator = (): boolean => !!overview.value.data?.operator
+
 /** These let a user see the cluster, but grant no keys. */
 const keylessRoles = ['pontoon:viewer', 'pontoon:operator']
 
@@ -76,7 +79,7 @@ export const hasKeysOnly = (): boolean => lacksClusterRole() || overview.value.e
 /** Whether the user has a role that may grant keys. */
 export const mayHaveKeys = (): boolean => roles.value?.some((role) => !keylessRoles.includes(role)) ?? true
 
-export const isRoot = (): boolean => roles.value?.includes('root') ?? !(isViewer() || hasKeysOnly())
+export const isRoot = (): boolean => roles.value?.includes('root') ?? !(isViewer() || isOperator() || hasKeysOnly())
 
 export const isReadOnly = (): boolean => !!session.value.readOnly || isViewer()
 

@@ -2,7 +2,7 @@
 
 import { admin, call, parse } from '../api'
 import { fromBase64, keyBytes, keyText, prefixEnd, spanText, toBase64 } from '../bytes'
-import { nodeName, usePoll } from '../data'
+import { isOperator, nodeName, usePoll } from '../data'
 import { AsOf, Key, Lacks, Link, Missing, Table, Tabs } from '../parts'
 import { change, href, route } from '../route'
 import { count, duration, micros, num, percent, plural, rate, size, time } from '../text'
@@ -20,15 +20,19 @@ const views = ['slow', 'users', 'watchers', 'transactions', 'leases', 'changes']
 
 const viewNames: Record<string, string> = { slow: 'slow requests', changes: 'audit log' }
 
+/** These views need more than the operator role. */
+const rootViews: string[] = ['leases', 'changes']
+
 export function Activity() {
   const { view = 'slow' } = route.value.params
+  const offered = views.filter((v) => !isOperator() || !rootViews.includes(v))
   return (
     <>
       <h1>Activity</h1>
       <Tabs
         name="Activity"
         now={view}
-        tabs={views.map((v) => ({ id: v, text: viewNames[v] ?? v, to: href('activity', { view: v }) }))}
+        tabs={offered.map((v) => ({ id: v, text: viewNames[v] ?? v, to: href('activity', { view: v }) }))}
       />
       {view === 'slow' && <Slow />}
       {view === 'users' && <Users />}
@@ -256,7 +260,8 @@ interface Line {
   certificate?: string
   address?: string
   method?: string
-  keys?: { key: string; end?: string }[]
+  keys?: { key: string; end?: string; op?: string }[]
+  succeeded?: boolean
   request?: Record<string, string>
   revision?: number
   outcome?: string
@@ -350,12 +355,12 @@ function Changes() {
               kind: 'wide',
               cell: (l) =>
                 [
-                  ...(l.keys ?? []).map((k) => k.key + (k.end ? ` to ${k.end}` : '')),
+                  ...(l.keys ?? []).map((k) => [k.op, k.key, k.end && `to ${k.end}`].filter(Boolean).join(' ')),
                   ...Object.entries(l.request ?? {}).map(([k, v]) => `${k}=${v}`),
                 ].join(', '),
             },
             { head: 'Revision', cell: (l) => (num(l.revision) > 0 ? count(l.revision) : '–'), kind: 'num' },
-            { head: 'Outcome', cell: (l) => l.outcome ?? 'ok' },
+            { head: 'Outcome', cell: (l) => l.outcome ?? (l.succeeded === false ? 'compare failed' : 'ok') },
             { head: 'Client', cell: (l) => l.address },
             { head: 'Node', cell: (l) => l.node },
           ]}
