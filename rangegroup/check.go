@@ -117,13 +117,7 @@ func hash(ctx context.Context, r *Replica, x *storage.Export, c *hashed) (sum ui
 		}
 	}
 	job := beginScan(r.host.engine.IO, c.slowly)
-	sum, err = x.Hash(ctx, func() error {
-		r.checks.read.Add(1)
-		if err := r.checks.unwanted(c); err != nil {
-			return err
-		}
-		return job.Pace(ctx, hashChunkBytes)
-	})
+	sum, err = x.Hash(ctx, func() error { return r.checks.pause(ctx, c, job) })
 	if err != nil || audit == nil {
 		return sum, err
 	}

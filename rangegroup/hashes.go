@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -39,14 +40,17 @@ type hashed struct {
 	slowly     bool
 	after      <-chan struct{} // taken of the previous hash; nil if there was none
 
+	// superseded ends when supersede is called.
+	superseded context.Context
+	supersede  context.CancelFunc
+
 	taken chan struct{}
 	sum   uint64
 	err   error
 
 	// Guarded by checks.mu.
-	waiters    int
-	wanted     time.Time // when somebody last showed interest
-	superseded bool
+	waiters int
+	wanted  time.Time // when somebody last showed interest
 }
 
 // expect registers the hash for an index as pending. It is called before a reader can see that the entry is applied, so
@@ -56,11 +60,15 @@ func (c *checks) expect(index uint64, generation ids.Generation, slowly bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	h := &hashed{index: index, generation: generation, slowly: slowly, taken: make(chan struct{}), wanted: time.Now()}
+	h.superseded, h.supersede = context.WithCancel(context.Background())
 	for _, old := range c.hashes {
-		h.after, old.superseded = old.taken, old.superseded || old.slowly && !slowly
+		h.after = old.taken
+		if old.slowly && !slowly {
+			old.supersede()
+		}
 	}
 	if len(c.hashes) == checksKept {
-		c.hashes[0].superseded = true
+		c.hashes[0].supersede()
 		c.hashes = slices.Delete(c.hashes, 0, 1)
 	}
 	c.hashes = append(c.hashes, h)
@@ -115,6 +123,20 @@ func (c *checks) addWaiters(h *hashed, n int) {
 	h.waiters, h.wanted = h.waiters+n, time.Now()
 }
 
+// pause paces a hash after a chunk, and fails if the hash is no longer wanted. The next hash waits for this one, so the
+// pause ends as soon as this one is superseded.
+func (c *checks) pause(ctx context.Context, h *hashed, job *diskio.Job) error {
+	c.read.Add(1)
+	if err := c.unwanted(h); err != nil {
+		return err
+	}
+	ctx, interrupt := context.WithCancelCause(ctx)
+	defer interrupt(nil)
+	stop := context.AfterFunc(h.superseded, func() { interrupt(errHashSuperseded) })
+	defer stop()
+	return job.Pace(ctx, hashChunkBytes)
+}
+
 // unwanted returns the reason to cancel a hash, or nil.
 func (c *checks) unwanted(h *hashed) error {
 	c.mu.Lock()
@@ -124,7 +146,7 @@ func (c *checks) unwanted(h *hashed) error {
 
 func (h *hashed) unwantedLocked() error {
 	switch {
-	case h.superseded:
+	case h.superseded.Err() != nil:
 		return errHashSuperseded
 	case h.waiters == 0 && time.Since(h.wanted) > hashAbandonAfter:
 		return errHashAbandoned

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
@@ -41,6 +42,24 @@ func TestChecksShareAHash(t *testing.T) {
 		close(c.at(7).taken)
 		join("finished", 1, false, 0)
 	})
+}
+
+// TestCheckInterruptsRestingHash: a check that somebody waits for does not wait for the rest of one in the background.
+func TestCheckInterruptsRestingHash(t *testing.T) {
+	for slowly, want := range map[bool]error{false: errHashSuperseded, true: nil} {
+		synctest.Test(t, func(t *testing.T) {
+			var c checks
+			c.expect(5, 1, true)
+			job := diskio.New().Begin(diskio.Scan)
+			time.Sleep(1500 * time.Millisecond) // a stall, which counts as work
+			time.AfterFunc(time.Millisecond, func() { c.expect(6, 1, slowly) })
+			began := time.Now()
+			err := c.pause(t.Context(), c.at(5), job)
+			if rest := time.Since(began); err != want || (rest > time.Millisecond) != slowly {
+				t.Errorf("the next check has slowly=%v: rested for %v: %v", slowly, rest, err)
+			}
+		})
+	}
 }
 
 func TestLeaderJoinsRunningCheck(t *testing.T) {

@@ -169,6 +169,18 @@ func TestJobsRestOnCachedData(t *testing.T) {
 	})
 }
 
+func TestStallDoesNotProlongRest(t *testing.T) {
+	onVolume(t, 0, func(t *testing.T, v *volume) {
+		job := v.Begin(Scan)
+		time.Sleep(5 * time.Second)
+		began := time.Now()
+		_ = job.Pace(t.Context(), StepBytes)
+		if rest := time.Since(began); rest != restMax {
+			t.Errorf("the scan rested for %v, want %v", rest, restMax)
+		}
+	})
+}
+
 func TestColdAndLatencyExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := New()

@@ -55,6 +55,9 @@ const (
 	StepBytes = 256 << 10
 	// busyRestMax limits a rest for busy CPUs, because the time before it may have been spent waiting, not computing.
 	busyRestMax = 20 * time.Millisecond
+	// restMax limits the rest of a class. A stall of the process or the disk counts as working time, and would otherwise
+	// be multiplied into a rest that looks like a hang to those who wait behind the job.
+	restMax = time.Second
 )
 
 // Job paces one goroutine's background work. It holds no resources.
@@ -82,7 +85,7 @@ func (j *Job) Pace(ctx context.Context, bytes int) error {
 		return nil
 	}
 	class, worked := &classes[j.class], time.Since(j.resumed)
-	pause := class.rest * worked
+	pause := min(class.rest*worked, restMax)
 	if j.Yield && j.cpus.Short() {
 		pause = max(pause, min(3*worked, busyRestMax))
 	}
