@@ -19,7 +19,7 @@ const (
 	anonymous      = "anonymous"
 )
 
-// credentialsTimeout limits a request for the credentials of a role.
+// credentialsTimeout limits a request for the credentials of a role, including its retries.
 const credentialsTimeout = 10 * time.Second
 
 var errNoCredentials = errors.New("no credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, " +
@@ -56,7 +56,7 @@ type source struct {
 func roleSource(b bucketURL) (_ source, ok bool) {
 	direct := &http.Transport{DisableKeepAlives: true} // link-local services must not go through a proxy
 	iam := &credentials.IAM{
-		Region: b.region, Client: &http.Client{Timeout: credentialsTimeout, Transport: direct},
+		Region: b.region, Client: &http.Client{Timeout: credentialsTimeout, Transport: retryTransport{direct}},
 	}
 	metadata := strings.TrimRight(os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/")
 	switch {

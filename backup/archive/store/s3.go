@@ -46,7 +46,7 @@ func openBucket(location string, stall time.Duration) (Store, error) {
 	}
 	client, err := minio.NewCore(endpoint.Host, &minio.Options{
 		Creds: credentialsFor(where), Secure: secure, Region: where.region, MaxRetries: attemptsMax,
-		Transport: stallTransport{transport, stall},
+		Transport: regionLookupTransport{storeOnlyTransport{stallTransport{transport, stall}}},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", location, err)
