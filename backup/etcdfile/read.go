@@ -39,6 +39,12 @@ type DamagedError struct{ Problem string }
 
 func (e *DamagedError) Error() string { return e.Problem }
 
+// ErrForeign is the DamagedError of a file in another format, which may well be a good snapshot in a zip or gzip file.
+var ErrForeign error = &DamagedError{"not an etcd database"}
+
+// ForeignRemedy is the advice for a snapshot file that fails with ErrForeign.
+const ForeignRemedy = "if it is compressed or archived, unpack it first; otherwise use a file from `etcdctl snapshot save`"
+
 func damaged(format string, args ...any) error { return &DamagedError{fmt.Sprintf(format, args...)} }
 
 const (
@@ -95,6 +101,9 @@ func (f *File) readMeta() error {
 			return
 		}
 		m := head[at+pageHeaderSize:][:metaSize]
+		if at > 0 && validMeta(m) && int(binary.LittleEndian.Uint32(m[8:])) != at {
+			return // not the second page, but a database that begins here, as in a tar file
+		}
 		magics = magics || binary.LittleEndian.Uint32(m) == magic
 		transaction := binary.LittleEndian.Uint64(m[48:])
 		if !validMeta(m) || found && transaction < newest {
@@ -115,7 +124,7 @@ func (f *File) readMeta() error {
 	case !found && magics:
 		return damaged("the meta pages are corrupt")
 	case !found:
-		return damaged("not an etcd database")
+		return ErrForeign
 	case f.pages > uint64(1)<<50/uint64(f.pageSize):
 		return damaged("invalid page count %d", f.pages)
 	}

@@ -147,6 +147,9 @@ func reason(err error) string {
 }
 
 func (e *Etcd) damaged(err error) error {
+	if errors.Is(err, etcdfile.ErrForeign) {
+		return &FileError{e.Path, err.Error(), etcdfile.ForeignRemedy, err}
+	}
 	var d *etcdfile.DamagedError
 	if errors.As(err, &d) {
 		return &FileError{e.Path, d.Problem, takeAnother, err}

@@ -263,12 +263,18 @@ func TestBadFiles(t *testing.T) {
 		return path
 	}
 	other := bytes.Repeat([]byte("SQLite format 3\x00"), 1000)
+	var compressed bytes.Buffer
+	compressor := gzip.NewWriter(&compressed)
+	_, _ = compressor.Write(whole) // a buffer does not fail
+	_ = compressor.Close()
 	unused := small(t, 0, func([]etcdfile.Bucket) {})
 	flipped := bytes.Clone(whole)
 	flipped[len(flipped)-100] ^= 1
 	for name, c := range map[string]struct{ path, problem, remedy string }{
 		"missing":          {"nowhere.db", "failed to open", "no such file"},
 		"another database": {write(other), "not an etcd database", "snapshot save"},
+		"gzip":             {write(compressed.Bytes()), "not an etcd database", "unpack it first"},
+		"tar":              {write(append(make([]byte, 1024), whole...)), "not an etcd database", "unpack it first"},
 		"empty file":       {write(nil), "not an etcd database", "snapshot save"},
 		"truncated":        {write(whole[:len(whole)/2]), "truncated", "copy the file again"},
 		"no checksum":      {write(whole[:len(whole)-32]), "no checksum", "--skip-hash-check"},

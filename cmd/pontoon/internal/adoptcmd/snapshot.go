@@ -64,13 +64,16 @@ func (s *snapshot) load(ctx context.Context, in *os.File, spec *adopt.Spec) erro
 	if err != nil {
 		return err
 	}
+	file, err := etcdfile.Open(in, size)
+	if errors.Is(err, etcdfile.ErrForeign) {
+		return fmt.Errorf("%w: %s", err, etcdfile.ForeignRemedy)
+	}
+	if err != nil {
+		return err
+	}
 	sum, err := etcdfile.ReadSum(in, size, func(int64) error { return ctx.Err() })
 	if err != nil || !sum.Right {
 		return cmp.Or(err, errors.New("its checksum is missing or wrong: expected a file from etcdctl snapshot save"))
-	}
-	file, err := etcdfile.Open(in, size)
-	if err != nil {
-		return err
 	}
 	content, err := file.Content()
 	if err != nil {

@@ -81,6 +81,9 @@ func readStatus(ctx context.Context, path string) (*snapshotStatus, error) {
 		return nil, err
 	}
 	db, err := etcdfile.Open(f, info.Size())
+	if errors.Is(err, etcdfile.ErrForeign) {
+		return nil, fmt.Errorf("%w: %s", err, etcdfile.ForeignRemedy)
+	}
 	if err != nil {
 		return nil, err
 	}
