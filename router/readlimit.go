@@ -44,9 +44,12 @@ func (c *Client) ReadPieces(
 ) (resp *pb.RangeResponse, err error) {
 	t := timing{start: time.Now()}
 	defer func() { c.requests.finish(ctx, &t, req, err) }()
-	err = c.stream(ctx, req, bytes, func(chunk *pb.RangeResponse) error {
+	err = c.stream(ctx, req, bytes, &t, func(chunk *pb.RangeResponse) error {
 		resp = &pb.RangeResponse{Header: chunk.Header, Count: chunk.Count, More: chunk.More}
-		return take(chunk.Kvs)
+		begun := time.Now()
+		err := take(chunk.Kvs)
+		t.encode += time.Since(begun)
+		return err
 	})
 	if err != nil {
 		return nil, err

@@ -31,6 +31,8 @@ type timing struct {
 	revision                           ids.Revision // for reads: the current revision
 	several                            bool         // for mutations: the keys lie in several ranges
 	slow, logged                       bool         // counted as slow, and chosen for the log; see logsSlow
+	// Reads in chunks: the time of all their failed attempts, and the time that the caller has spent on the chunks.
+	failedChunks, encode time.Duration
 }
 
 func (t *timing) on(r *Route) { t.first = r }
@@ -39,6 +41,33 @@ func (t *timing) on(r *Route) { t.first = r }
 func (t *timing) retrying(why error) {
 	t.sent, t.why = time.Now(), why
 	t.claim, t.settle, t.apply, t.read, t.remote = spent{}, spent{}, spent{}, spent{}, spent{}
+}
+
+// addChunk adds the timing of the read of one chunk, which has covered some ranges.
+func (t *timing) addChunk(chunk *timing, routes []*Route) {
+	t.claim.merge(chunk.claim)
+	t.settle.merge(chunk.settle)
+	t.apply.merge(chunk.apply)
+	t.read.merge(chunk.read)
+	t.remote.merge(chunk.remote)
+	t.attempts += chunk.attempts
+	if chunk.why != nil {
+		t.failedChunks += chunk.failedTime()
+		t.why = chunk.why
+	}
+	for _, r := range routes {
+		if n := len(t.ranges); n == 0 || t.ranges[n-1].desc.ID != r.desc.ID {
+			t.ranges = append(t.ranges, r)
+		}
+	}
+}
+
+// failedTime returns the time of the failed attempts, including the pauses after them.
+func (t *timing) failedTime() time.Duration {
+	if t.sent.IsZero() {
+		return t.failedChunks
+	}
+	return t.sent.Sub(t.start)
 }
 
 // spent is the total time of one phase over all ranges, with the range and the node of its longest wait.
@@ -54,6 +83,13 @@ func (s *spent) add(d time.Duration, on *Route, node ids.NodeID) {
 	}
 }
 
+func (s *spent) merge(other spent) {
+	s.total += other.total
+	if other.most > s.most {
+		s.most, s.on, s.node = other.most, other.on, other.node
+	}
+}
+
 // phase is a part of a request's time.
 type phase struct {
 	spent
@@ -61,12 +97,12 @@ type phase struct {
 	text string // the description that operators see
 }
 
-// phases returns where the time of a request went, in this order. The rest of the time went into encoding,
-// the network, and waiting for a CPU.
+// phases returns where the time of a request went, in this order. The rest of the time went into finding the
+// ranges, sorting, and waiting for a CPU.
 func (t *timing) phases(req proto.Message, took time.Duration) []phase {
 	failed := phase{name: "retrying"}
-	if !t.sent.IsZero() {
-		failed.total, failed.text = t.sent.Sub(t.start), "failed attempts: "+t.whyText()
+	if failed.total = t.failedTime(); failed.total > 0 {
+		failed.text = "failed attempts: " + t.whyText()
 	}
 	if _, isRange := req.(*pb.RangeRequest); isRange || len(t.ranges) > 0 {
 		return []phase{
@@ -76,6 +112,7 @@ func (t *timing) phases(req proto.Message, took time.Duration) []phase {
 			{t.apply, "waited_for_apply", "waiting for a replica that was behind"},
 			{t.read, "read", "reading"},
 			{t.remote, "waited_for_node", "reading on another node"},
+			{spent{total: t.encode}, "encoding", "encoding the response"},
 		}
 	}
 	last := spent{total: took - failed.total, on: t.first, node: t.asked}

@@ -95,6 +95,29 @@ func TestSlowReadEndedEarly(t *testing.T) {
 	})
 }
 
+// A list that is read in pieces has the phases of all of them.
+func TestSlowListInPieces(t *testing.T) {
+	clienttest.Run(t, 3, []string{"g", "p"}, func(c *clienttest.Cluster) {
+		n := c.Nodes[2]
+		n.Open(router.Config{SlowRequest: 20 * time.Millisecond})
+		n.Put(t, "a", "1")
+		n.Put(t, "q", "1")
+		c.LockKey("h", 1, clienttest.Soon(50*time.Millisecond))
+		all := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte{0}}
+		_, err := n.Client.ReadPieces(context.Background(), all, 1<<10, func([]*mvccpb.KeyValue) error {
+			time.Sleep(10 * time.Millisecond)
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		const want = "waiting for a transaction 40ms range 4 node 2; encoding the response 20ms range 0 node 0"
+		if got := texts(n.Client.Slow()[0]); got != want {
+			t.Errorf("got  %s\nwant %s", got, want)
+		}
+	})
+}
+
 type slowTxner struct{ fakeTxner }
 
 func (s slowTxner) Execute(ctx context.Context, op proto.Message, spans eval.Spans) (proto.Message, error) {

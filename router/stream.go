@@ -36,16 +36,16 @@ const (
 // A stream outlives a compaction while the nodes have room for its history. If that is removed, the error is
 // rpctypes.ErrGRPCCompacted.
 func (c *Client) Stream(ctx context.Context, req *pb.RangeRequest, send func(*pb.RangeResponse) error) error {
-	return c.stream(ctx, req, c.cfg.ChunkBytes, send)
+	return c.stream(ctx, req, c.cfg.ChunkBytes, &timing{}, send)
 }
 
-// stream is Stream with chunks of about some bytes.
+// stream is Stream with chunks of about some bytes. It adds the timings of their reads to t.
 func (c *Client) stream(
-	ctx context.Context, req *pb.RangeRequest, chunkBytes int, send func(*pb.RangeResponse) error,
+	ctx context.Context, req *pb.RangeRequest, chunkBytes int, t *timing, send func(*pb.RangeResponse) error,
 ) error {
 	st := stream{
 		chunkBytes: chunkBytes,
-		client:     c, ctx: ctx, send: send,
+		client:     c, ctx: ctx, send: send, timing: t,
 		req: proto.CloneOf(req), next: userSpan(req.Key, req.RangeEnd), limit: req.Limit,
 	}
 	if st.limit <= 0 {
@@ -60,6 +60,7 @@ type stream struct {
 	client *Client
 	ctx    context.Context
 	send   func(*pb.RangeResponse) error
+	timing *timing
 	req    *pb.RangeRequest
 	next   ids.Span // what has not been sent yet
 	limit  int64    // keys that may still be sent
@@ -164,10 +165,16 @@ func (st *stream) reader() *reader {
 	return rd
 }
 
+// release ends the use of a reader.
+func (st *stream) release(rd *reader) {
+	rd.ctx.release()
+	st.timing.addChunk(&rd.t, rd.routes)
+}
+
 // count counts the keys that have not been sent.
 func (st *stream) count() (int64, error) {
 	rd := st.reader()
-	defer rd.ctx.release()
+	defer st.release(rd)
 	err := rd.untilDone(func(attempt int) (_ *Route, _ ids.NodeID, err error) {
 		if rd.routes, err = st.client.resolver.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
 			return nil, 0, err
@@ -207,7 +214,7 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 	if want > 1 {
 		rd.limit.most = max(chunkExcess*st.chunkBytes, chunkExcessMin)
 	}
-	defer rd.ctx.release()
+	defer st.release(rd)
 	if st.at == 0 {
 		rd.reported = ids.Revision(st.client.seen.revision.Load())
 		err = rd.untilDone(func(attempt int) (*Route, ids.NodeID, error) { return st.begin(rd, attempt) })
@@ -256,7 +263,9 @@ func (st *stream) begin(rd *reader, attempt int) (*Route, ids.NodeID, error) {
 	usable := st.req.Serializable && rd.recentEnough(c.Revision)
 	if !usable || !client.seen.fresh(c, ok) {
 		leader := client.leaders.of(r, attempt)
+		begun := time.Now()
 		claim, err := client.confirms.join(r.desc.ID, r.desc.Generation, leader).wait(&rd.ctx)
+		rd.t.claim.add(time.Since(begun), r, leader)
 		if st.req.Serializable && st.req.Revision <= 0 && rd.recentEnough(claim.Safe()) {
 			claim.Revision = claim.Safe() // below all locks, so that the stream need not wait for transactions
 		}
@@ -296,9 +305,11 @@ func (rd *reader) atRevision(at ids.Revision, q eval.Query, attempt int) (*Route
 		// No claim is needed if the replica has applied the revision already, or if another node reads.
 		var c rangegroup.Claim
 		if t.batch != nil {
-			r := rd.routes[i]
+			r, begun := rd.routes[i], time.Now()
 			c, err = client.awaitClaim(&rd.ctx, rd.routes[i:], rd.tickets[i:], attempt)
-			if t = rd.tickets[i]; err != nil {
+			t = rd.tickets[i]
+			rd.t.claim.add(time.Since(begun), r, t.asked)
+			if err != nil {
 				return r, t.asked, err
 			}
 			if c.Revision < at {
