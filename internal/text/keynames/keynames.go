@@ -28,6 +28,21 @@ func Of(key, rangeEnd []byte) string {
 	return span(key, rangeEnd)
 }
 
+// Whole is like Of, but names the keys exactly, however long they are: KEY, PREFIX*, or FROM … TO.
+func Whole(key, rangeEnd []byte) string {
+	switch {
+	case len(rangeEnd) == 0:
+		return Text(key)
+	case string(rangeEnd) == "\x00" && string(key) <= "\x00":
+		return "all keys"
+	case string(rangeEnd) == "\x00":
+		return Text(key) + " …"
+	case bytes.Equal(rangeEnd, EndOf(key)):
+		return Text(key) + "*"
+	}
+	return Text(key) + " … " + Text(rangeEnd)
+}
+
 // Range returns a label for a range's span, whose bounds are addressed keys.
 func Range(s ids.Span) string {
 	switch {

@@ -142,3 +142,19 @@ func BenchmarkOf(b *testing.B) {
 		Of(from, to)
 	}
 }
+
+func TestWhole(t *testing.T) {
+	const long = "/objects/photos/2026/07/14/obj-0290052.dat"
+	for _, c := range []struct{ key, end, want string }{
+		{long, "", long},
+		{long + "/", long + "0", long + "/*"},
+		{long, long + "x", long + " … " + long + "x"},
+		{long, "\x00", long + " …"},
+		{"\x00", "\x00", "all keys"},
+		{"a\n", "", `a\n`},
+	} {
+		if got := Whole([]byte(c.key), []byte(c.end)); got != c.want {
+			t.Errorf("%q to %q: got %q, want %q", c.key, c.end, got, c.want)
+		}
+	}
+}

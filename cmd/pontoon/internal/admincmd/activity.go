@@ -1,7 +1,6 @@
 package admincmd
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -13,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -135,6 +135,18 @@ func (v *slowView) Warnings() []string { return v.Errors }
 // lineMax is the width that tables should have.
 const lineMax = 80
 
+// showsWholeKeys reports whether a table shortens nothing: in the wide format, and outside a terminal.
+func showsWholeKeys(w io.Writer, wide bool) bool { return wide || term.WidthOf(w) == 0 }
+
+// wholeKeys names the keys of a request or a watcher exactly. label is the node's short name for them, which is all
+// that a user gets who may not see keys.
+func wholeKeys(key, rangeEnd, label string) string {
+	if key == "" && rangeEnd == "" {
+		return label
+	}
+	return keynames.Whole([]byte(key), []byte(rangeEnd))
+}
+
 func (v *slowView) Print(w io.Writer, wide bool) error {
 	if len(v.Requests) == 0 {
 		_, err := fmt.Fprintln(w, "No recent slow requests.")
@@ -143,15 +155,20 @@ func (v *slowView) Print(w io.Writer, wide bool) error {
 	const format = "01-02 15:04:05"
 	t := term.NewTable(w, wide, []string{"TIME", "TOOK", "REQUEST AND PHASES"}, "NODE", "CLIENT",
 		"USER", "ERROR")
+	whole := showsWholeKeys(w, wide)
 	text := func(s string) string {
-		if wide {
+		if whole {
 			return s
 		}
-		return term.Shortened(s, cmp.Or(term.WidthOf(w), lineMax)-len(format)-len("  999ms  "))
+		return term.Shortened(s, term.WidthOf(w)-len(format)-len("  999ms  "))
 	}
 	for _, r := range v.Requests {
 		_, method, _ := strings.Cut(r.Method, "/")
-		t.Row(r.Time.Local().Format(format), humanize.Latency(seconds(r.Took)), text(method+" "+r.What),
+		what := r.What
+		if whole {
+			what = wholeKeys(r.Key, r.RangeEnd, r.What)
+		}
+		t.Row(r.Time.Local().Format(format), humanize.Latency(seconds(r.Took)), text(method+" "+what),
 			r.Node, cli.OrNone(r.Client), cli.OrNone(r.User), cli.OrNone(withoutCode(r.Error)))
 		for _, p := range r.Parts {
 			if p.Took < r.Took/10 {
@@ -223,12 +240,12 @@ func (v *watchersView) Print(w io.Writer, wide bool) error {
 	}
 	t := term.NewTable(w, wide, []string{"LAG", "EVENTS/S", "NODE", "CLIENT", "WATCHES"}, "REVISION", "USER")
 	for _, r := range v.Watchers {
-		late, what := "-", r.What
+		late, what := "-", term.Shortened(r.What, 36)
 		if r.Late > 0 {
 			late = humanize.Latency(seconds(r.Late))
 		}
-		if !wide {
-			what = term.Shortened(what, 36)
+		if showsWholeKeys(w, wide) {
+			what = wholeKeys(r.Key, r.RangeEnd, r.What)
 		}
 		t.Row(late, humanize.Rate(r.Events), r.Node, cli.OrNone(r.Client), what, r.Revision, cli.OrNone(r.User))
 	}

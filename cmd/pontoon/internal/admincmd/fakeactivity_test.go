@@ -29,7 +29,7 @@ func (f *fakeCluster) Slow(
 		},
 	}, {
 		TimeUnixMs: at - 60_000, Node: 11, Method: "KV/Txn", TookUs: 7_000_000,
-		Key: []byte("/leases/node-17"), What: `"/leases/node-17-with-a-name-that-does-not-fit-on-any-screen"`,
+		Key: []byte("/leases/node-17-with-a-name-that-does-not-fit-on-any-screen"), What: "/leases/node-17-~t-on-any-screen",
 		Error: "rpc error: code = Unavailable desc = etcdserver: request timed out",
 		Parts: []*pontoonpb.SlowPart{
 			{Text: "failed attempts: range 4 has no leader here", TookUs: 7_000_000, RangeId: 4},
