@@ -2,6 +2,7 @@ package balancer
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -41,13 +42,18 @@ func (p *Planner) mergeInPlace() {
 	}
 	const changing = hasStep | busy | leaderless | learning | misreplicated
 	s := &p.survey
+	merged := map[*pool]*pool{} // the weights of each pool after the merges so far
 	for i := int32(1); int(i) < len(p.ranges) && !p.draft.full(); i++ {
 		if _, small := slices.BinarySearch(s.small, i); small { // merge has dealt with this pair
 			continue
 		}
 		settled := (s.marks[i-1]|s.marks[i])&(changing|keptSmall) == 0
 		moving := p.queue.goals[i-1] != nil || p.queue.goals[i] != nil
-		if settled && !moving && s.needlessBoundary(i) {
+		if !settled || moving || !s.needlessBoundary(i) {
+			continue
+		}
+		if after, ok := s.weightsAfterMerge(cmp.Or(merged[s.pools[i]], s.pools[i]), i); ok {
+			merged[s.pools[i]] = after
 			p.planMerge(i, "both ranges are on the same nodes")
 		}
 	}

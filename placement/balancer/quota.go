@@ -15,7 +15,7 @@ type domain struct {
 
 // setQuotas sets each node's fair weight of a pool's replicas. Quotas are proportional to disks, as far as failure domains
 // allow: if every range needs a replica in a zone with few nodes, these hold more. A node that accepts no replicas
-// keeps at most those that it has.
+// keeps at most those that it has, and no quota exceeds what a node has space for.
 func (l *layout) setQuotas(o *pool) {
 	t, shares := &l.ledger.places, 0.0
 	for n := range l.ledger.nodes {
@@ -23,6 +23,7 @@ func (l *layout) setQuotas(o *pool) {
 			shares += a.share
 		}
 	}
+	fitting := l.fittingWeights(o)
 	domains, depth := make([]domain, len(t.vertices)), make([]int, len(t.vertices))
 	for v := 1; v < len(t.vertices); v++ {
 		depth[v] = depth[t.vertices[v].parent] + 1
@@ -38,8 +39,12 @@ func (l *layout) setQuotas(o *pool) {
 			}
 		} else if a := &l.ledger.nodes[x.node]; a.member() && !o.bars(x.node) && (a.ineligible == "" || o.placed[x.node] > 0) {
 			*d = domain{costs: []uint64{0}, weight: a.share, most: 1}
+			most := fitting[x.node]
 			if a.ineligible != "" {
-				d.most = float64(o.placed[x.node]) / float64(o.weight)
+				most = float64(o.placed[x.node])
+			}
+			if a.ineligible != "" || most < float64(o.weight) {
+				d.most = most / float64(o.weight)
 				unusable = max(a.share-d.most*shares/float64(o.target), 0)
 			}
 		}
@@ -60,6 +65,28 @@ func (l *layout) setQuotas(o *pool) {
 			l.ledger.nodes[x.node].quota += amounts[v] * float64(standardWeight)
 		}
 	}
+}
+
+// fittingWeights returns how much of a pool's weight each node could hold before it accepts no more replicas. Other files
+// may take most of a disk. A quota by its size could then never be met, and ranges would be halved for it in vain whenever
+// the node has a little more than FreeMin.
+func (l *layout) fittingWeights(o *pool) []float64 {
+	fitting := make([]float64, len(l.ledger.nodes))
+	stored := 1.0 // never 0
+	for _, i := range o.ranges {
+		stored += float64(l.survey.ranges[i].Stored())
+		for _, rep := range l.survey.replicasOf(i) {
+			fitting[rep.node()] += float64(l.survey.weight(i))
+		}
+	}
+	for n := range fitting {
+		spare := l.ledger.nodes[n].spare(l.set.FreeMin)
+		if !l.set.OnDemand { // ranges are balanced by their number, and never halved
+			spare = math.Inf(1)
+		}
+		fitting[n] += max(spare, 0) * float64(o.weight) / stored
+	}
+	return fitting
 }
 
 // divide shares a domain's replicas among its children by weight. No child gets more or fewer than a best

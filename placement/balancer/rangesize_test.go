@@ -80,7 +80,9 @@ func TestSplitOnDemand(t *testing.T) {
 		"many leased keys":   {"a b c", "a* b c", []uint64{300}, first(func(r *Range) { r.LeasedBytes = 70 << 20 }), "split"},
 		"small, leased keys": {"a b c", "a* b c", []uint64{200}, first(func(r *Range) { r.LeasedBytes = 70 << 20 }), ""},
 
-		"an empty node": {"a b c d", "a* b c", []uint64{3000}, nil, "split"},
+		"an empty node":                 {"a b c d", "a* b c", []uint64{3000}, nil, "split"},
+		"an empty node without space":   {"a b c d", "a* b c", []uint64{3000}, func(c *Cluster) { c.Nodes[3].FreeBytes = 10<<30 + 100<<20 }, ""},
+		"an empty node with some space": {"a b c d", "a* b c", []uint64{3000}, func(c *Cluster) { c.Nodes[3].FreeBytes = 11 << 30 }, "split"},
 		"empty nodes beside busy ones": {"a b c d e f", "a* b c", []uint64{3000}, func(c *Cluster) {
 			c.Trends = trend.Resume(nil)
 			c.HotSince, c.Trends.Nodes = map[ids.NodeID]time.Duration{}, map[ids.NodeID]trend.Node{}

@@ -9,8 +9,8 @@ import (
 )
 
 // A layout balances the weights of ranges. With a fixed range size, each weighs 1, so it balances their number. On demand,
-// a range's weight is its current data, in a unit that each pool chooses. Neither a split nor a merge then changes what
-// a node holds, and so neither causes a move. margins.go says how far a node may be from its share of the weight.
+// a range's weight is its current data, in a unit that each pool chooses. Apart from rounding, neither a split nor a merge
+// then changes what a node holds, and so neither causes a move. margins.go says how far a node may be from its share of the weight.
 
 const (
 	// smallWeight is the weight of a range of Settings.SplitBytes, in the standard unit.
@@ -37,6 +37,34 @@ func (l *ledger) weightIn(r *Range, small float64) int {
 
 // weight returns the weight of range i in the unit of its pool.
 func (s *survey) weight(i int32) int { return s.ledger.weightIn(&s.ranges[i], s.pools[i].smallWeight) }
+
+// weightsAfterMerge returns a pool as it would be if range i merged with its left neighbor on the same nodes. Weights are
+// rounded, so the result may weigh a little more or less than its parts. ok is false if that would take a node beyond its
+// margin, which would have a range halved again.
+func (s *survey) weightsAfterMerge(o *pool, i int32) (_ *pool, ok bool) {
+	if o.quota == nil { // there is no layout to choose
+		return o, true
+	}
+	whole := Range{Bytes: s.ranges[i-1].liveBytes() + s.ranges[i].liveBytes()}
+	change := s.ledger.weightIn(&whole, o.smallWeight) - s.weight(i-1) - s.weight(i)
+	if change == 0 {
+		return o, true
+	}
+	after := *o
+	after.weight += change
+	after.placed, after.quota, after.ceiling = slices.Clone(o.placed), slices.Clone(o.quota), slices.Clone(o.ceiling)
+	for _, rep := range s.replicasOf(i) {
+		after.placed[rep.node()] += change
+		after.ceiling[rep.node()] += float64(change)
+	}
+	for n := range int32(len(after.quota)) {
+		after.quota[n] *= float64(after.weight) / float64(o.weight)
+		if s.ledger.needsPiece(&after, n) && !s.ledger.needsPiece(o, n) {
+			return nil, false
+		}
+	}
+	return &after, true
+}
 
 // light reports whether range i is as small as those that move for a merge.
 func (s *survey) light(i int32) bool { return s.ledger.weightOf(&s.ranges[i]) <= smallWeight/4 }

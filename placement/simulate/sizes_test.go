@@ -137,6 +137,15 @@ func TestLoopRandomSizes(t *testing.T) {
 	})
 }
 
+// TestLoopMergesLast has the histories in which a merge was once undone: for a node whose disk other files had nearly
+// filled, and because the merged range's rounded weight took a node beyond its margin.
+func TestLoopMergesLast(t *testing.T) {
+	for _, history := range [][2]uint64{{20272, 4}, {20273, 4}, {771002, 3}, {771062, 3}} {
+		seed, stream := history[0], history[1]
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { testRandomSizes(t, seed, rand.New(rand.NewPCG(seed, stream))) })
+	}
+}
+
 func testRandomSizes(t *testing.T, seed uint64, rng *rand.Rand) {
 	// Each group has a node in each zone, so that all zones have the same space.
 	group := func(tier string) string {
