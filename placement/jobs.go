@@ -201,8 +201,9 @@ func scatter(c *balancer.Cluster, ranges []*balancer.Range, last *balancer.Plan)
 		moves = last.Moves
 	}
 	plan = planAlone(c, ranges, moves, true)
-	changing := func(r *balancer.Range) bool { return r.Busy != "" || plan.Moves[r.Desc.ID] != nil }
-	if len(plan.Steps) == 0 && !slices.ContainsFunc(ranges, changing) {
+	// An empty plan may also mean "not yet": a range that was just split off has neither a known leader nor a size.
+	pending := func(r *balancer.Range) bool { return r.Busy != "" || r.Leader == 0 || plan.Moves[r.Desc.ID] != nil }
+	if len(plan.Steps) == 0 && !plan.AwaitsSizes && !slices.ContainsFunc(ranges, pending) {
 		return plan, true
 	}
 	for _, r := range ranges {

@@ -55,6 +55,7 @@ func (p *Planner) balanceCounts() {
 		if !p.layout.layOut(o) {
 			p.draft.refuse(-1, -1, "no better layout was found: some nodes accept no replicas, or failure domains restrict them")
 		}
+		p.draft.plan.AwaitsSizes = p.draft.plan.AwaitsSizes || o.awaitsSizes
 	}
 }
 
@@ -114,7 +115,11 @@ func (l *layout) layOut(o *pool) bool {
 	for n := range int32(nodes) {
 		o.needsPieces = o.needsPieces || l.ledger.needsPiece(o, n)
 	}
-	return !l.ledger.needsLayout(o) || !l.weighed(o) || l.changeLayout(o, &index)
+	if !l.ledger.needsLayout(o) {
+		return true
+	}
+	o.awaitsSizes = !l.weighed(o)
+	return o.awaitsSizes || l.changeLayout(o, &index)
 }
 
 // count adds a weight to a copyset, or removes it if it is negative.

@@ -21,6 +21,8 @@ type Plan struct {
 	Arriving []Arrival
 	// Waiting is the number of repairs that wait for snapshot slots or reserved space.
 	Waiting int
+	// AwaitsSizes is set if replicas have to move, but the plan lacks the moves because ranges are not measured yet.
+	AwaitsSizes bool
 	// Health counts the ranges with problems in the snapshot.
 	Health Health
 	// Moves are the unfinished moves, in progress or queued. The caller passes them on in the next Cluster.

@@ -45,6 +45,8 @@ type pool struct {
 	weight, heaviest, weighty int
 	// needsPieces is set while a node has a defect that smaller ranges could remove.
 	needsPieces bool
+	// awaitsSizes is set if the layout has to change, but too many ranges are unmeasured to compute one.
+	awaitsSizes bool
 }
 
 // barredCost is the cost of a replica on a barred node. It exceeds the weight of any label.

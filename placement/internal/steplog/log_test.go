@@ -197,6 +197,7 @@ func TestStatus(t *testing.T) {
 		change func(s *state)
 	}{
 		{AtRest, func(*state) {}},
+		{Waiting, func(s *state) { s.Plan.AwaitsSizes = true }},
 		{AtRest, func(s *state) { s.Jobs = []*pontoonpb.JobRecord{{Kind: catalog.JobPin, UntilUnix: 1}} }},
 		{AtRest, func(s *state) { s.Cluster.Nodes[0].Live, s.Cluster.Nodes[0].State = false, balancer.Gone }},
 		{AtRest, func(s *state) {

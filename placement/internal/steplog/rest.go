@@ -55,6 +55,8 @@ func waitsFor(s *overview.State) string {
 	switch {
 	case w.Replicas+w.Leaders+w.Ranges+len(s.Plan.Moves) > 0 || w.Shortfall != nil || slices.ContainsFunc(s.Plan.Refusals, postponed):
 		return "steps are queued or blocked"
+	case s.Plan.AwaitsSizes:
+		return "replicas will move when their ranges are measured"
 	case health.TooFew+health.Displaced > 0:
 		return "some ranges lack the replicas that they should have; see pontoon cluster status"
 	case slices.ContainsFunc(s.Jobs, changesRanges):
