@@ -1,6 +1,7 @@
 package multiraft
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
@@ -17,6 +18,11 @@ type Sending struct {
 	// Total is an estimate. 0 means that it is unknown.
 	Done, Total int64
 	Since       time.Time
+}
+
+// SetSnapshotRate overrides Config.SnapshotBytesPerSecond, also for the snapshots in flight. 0 restores it.
+func (h *Host) SetSnapshotRate(bytesPerSecond int64) {
+	h.sender.SetRate(cmp.Or(bytesPerSecond, h.cfg.SnapshotBytesPerSecond))
 }
 
 // Sending returns the copies that this node sends now, by range.

@@ -33,14 +33,15 @@ func (r *swarmRun) mustPutSetting(name string, value []byte) {
 	r.expect(servedWithin, name+" is set", func(ctx context.Context) error { return r.putSetting(ctx, r.anyNode(), name, value) })
 }
 
-// changeRules keeps changing the replication factors of the cluster and of some prefixes. The rule for "k1" first
-// forbids a node, which leaves its ranges under-replicated if they need all nodes.
+// changeRules keeps changing the snapshot rate, and the replication factors of the cluster and of some prefixes. The rule
+// for "k1" first forbids a node, which leaves its ranges under-replicated if they need all nodes.
 func (r *swarmRun) changeRules() {
 	prefixes := []string{"", "k0", "k1"}
 	r.every(5*time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
 		factor := min(oneOf(rng, 1, 2, 3, 3, 4, 5, 5), len(r.c.staying()))
 		if rng.IntN(4) == 0 {
-			_ = r.putSetting(ctx, n, "balance", fmt.Appendf(nil, `{%q:%d}`, oneOf(rng, "Replicas", "PlacementReplicas"), factor|1))
+			field, snapshotRate := oneOf(rng, "Replicas", "PlacementReplicas"), factor<<23
+			_ = r.putSetting(ctx, n, "balance", fmt.Appendf(nil, `{%q:%d,"snapshotRate":%d}`, field, factor|1, snapshotRate))
 			return
 		}
 		set := rule.Rule{Prefix: oneOf(rng, prefixes...), Replicas: factor}

@@ -55,6 +55,8 @@ type Deps struct {
 	// Rates returns how much the clients of this node do, and Sending the copies that it sends.
 	Rates   func() *pontoonpb.Rates
 	Sending func() []multiraft.Sending
+	// SetSnapshotRate overrides the bytes per second at which this node sends copies. 0 restores its own limit.
+	SetSnapshotRate func(bytesPerSecond int64)
 	// CPUs returns how many CPUs this process has used since the last call, and how many it may use. Only the
 	// reports call it.
 	CPUs func() (used, cpus float64)

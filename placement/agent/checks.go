@@ -26,7 +26,7 @@ const (
 	rechecksMax = 10
 )
 
-// runSettings follows the cluster's settings: the alarms, and where leaders belong.
+// runSettings follows the cluster's settings: the alarms, where leaders belong, and the rate of snapshots.
 func (a *Agent) runSettings(ctx context.Context) {
 	read := a.placement.FollowSettings(overview.CorruptPrefix, rule.SettingPrefix, placement.BalanceSetting, placement.LeadersSetting)
 	for more := true; more; more = clock.Sleep(ctx, checkEvery/2) {
@@ -40,6 +40,7 @@ func (a *Agent) runSettings(ctx context.Context) {
 			set, _ := placement.SettingsOf(a.cfg.Balance, raw, choice)
 			a.leadership.rules.Store(rule.FromSettings(all))
 			a.colocation.Store(colocationMode(&set))
+			a.deps.SetSnapshotRate(int64(set.SnapshotRate))
 		}
 	}
 }

@@ -87,6 +87,9 @@ type Settings struct {
 	// MovesPerNode bounds the snapshots that a node receives at once, and those that it sends (4). MovesTotal
 	// bounds those of the whole cluster (unlimited).
 	MovesPerNode, MovesTotal int
+	// SnapshotRate replaces each node's own limit on the bytes per second of the snapshots that it sends (not set). The
+	// nodes apply it, not the planner.
+	SnapshotRate uint64 `json:",omitempty"`
 	// StepsMax bounds the steps that one scheduler plans at once (1000). It does not apply to the finish scheduler.
 	StepsMax int
 	// FreeMin is the share of a disk that should stay free (0.1). A node with less gets no new replicas.

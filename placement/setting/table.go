@@ -55,7 +55,8 @@ const second, minute, hour, forever = float64(time.Second), float64(time.Minute)
 // Fields has the rebalancing settings, in the order in which they are shown.
 var Fields = []*Field{
 	Replicas, PlacementReplicas, SplitBytes, MergeBytes, SplitLoad, MergeAfter, RepairAfter, MoveAgainAfter, Tolerance,
-	HotTolerance, LeaderTolerance, SpreadBy, LeaderPolicy, PreferredZone, MovesPerNode, MovesTotal, StepsMax, FreeMin,
+	HotTolerance, LeaderTolerance, SpreadBy, LeaderPolicy, PreferredZone, MovesPerNode, MovesTotal, SnapshotRate, StepsMax,
+	FreeMin,
 }
 
 // The rebalancing settings.
@@ -92,6 +93,8 @@ var (
 		"maximum concurrent replica moves into a node, and out of a node"}
 	MovesTotal = &Field{"movesTotal", Count, 0, 1, 1e6, "no bound",
 		"maximum concurrent replica moves in the cluster"}
+	SnapshotRate = &Field{"snapshotRate", Size, 0, 1 << 20, 1 << 40, "not set",
+		"bytes per second at which each node sends replicas, also for repairs; if not set, its --snapshot-rate"}
 	StepsMax = &Field{"stepsMax", Count, 1000, 1, 1e6, "",
 		"maximum number of steps that a scheduler plans at once"}
 	FreeMin = &Field{"freeMin", Number, 0.1, 0.001, 0.9, "",

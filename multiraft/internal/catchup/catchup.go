@@ -196,7 +196,7 @@ func (c *Copies) judge(r *replica, behind, truncated uint64) {
 			r.phase = waiting
 		}
 		c.report(r, 0, fmt.Sprintf("a copy of range %d had to start over, because the disk cannot keep the writes that arrive meanwhile", c.Range),
-			"free disk space on the node, raise its --snapshot-rate, split the range, or write less until the copy has ended")
+			"free disk space on the node, raise its --snapshot-rate or the setting snapshotRate, split the range, or write less until the copy has ended")
 	case r.phase == sending: // it has timeouts of its own
 	case c.since(r.advancedAt) >= stalledAfter.Get():
 		r.flight.Close()

@@ -184,6 +184,19 @@ func TestRepairGoesFirst(t *testing.T) {
 	})
 }
 
+func TestRateChangesInFlight(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		done := p.start(Job{Range: 3})
+		time.Sleep(500 * time.Millisecond)
+		p.SetRate(64 << 20)
+		began := time.Now()
+		if err := <-done; err != nil || time.Since(began) > rangeMiB*time.Second/2 {
+			t.Errorf("the rest of the snapshot took %v: %v", time.Since(began), err)
+		}
+	})
+}
+
 func TestReceiverAdmitsWhatFits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const reserve = 5 << 20

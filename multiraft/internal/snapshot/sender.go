@@ -54,11 +54,10 @@ type seedKey struct {
 
 // Sender sends snapshots, a few at a time and at a limited rate. It is safe for concurrent use.
 type Sender struct {
-	env            Env
-	transport      transport.Transport
-	bytesPerSecond int64
-	progress       progress
-	repairs        atomic.Int32 // that are streaming
+	env       Env
+	transport transport.Transport
+	progress  progress
+	repairs   atomic.Int32 // that are streaming
 
 	mu struct {
 		sync.Mutex
@@ -66,6 +65,7 @@ type Sender struct {
 		seeds           map[seedKey]bool // queued or in flight
 		session         uint64
 		rate            diskio.Pacer
+		bytesPerSecond  int64
 	}
 	work sync.Cond
 }
@@ -96,10 +96,18 @@ func (s *Sender) nextLocked() *queue {
 
 // NewSender returns a sender, which only queues jobs until Run is called.
 func NewSender(env Env, t transport.Transport, bytesPerSecond int64) *Sender {
-	s := &Sender{env: env, transport: t, bytesPerSecond: bytesPerSecond}
+	s := &Sender{env: env, transport: t}
+	s.mu.bytesPerSecond = bytesPerSecond
 	s.mu.seeds = make(map[seedKey]bool)
 	s.work.L = &s.mu.Mutex
 	return s
+}
+
+// SetRate changes the limit of all snapshots together, from their next chunks on.
+func (s *Sender) SetRate(bytesPerSecond int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.bytesPerSecond = bytesPerSecond
 }
 
 // Run sends snapshots until the context ends.

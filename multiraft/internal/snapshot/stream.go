@@ -141,7 +141,7 @@ func (s *stream) pace(ctx context.Context, n int) error {
 		now := time.Now()
 		wait := min(s.mu.rate.Delay(now), until.Sub(now))
 		if reserved = wait <= 0 || s.job.Repair || s.repairs.Load() == 0; reserved {
-			wait = s.mu.rate.Reserve(now, n, float64(s.bytesPerSecond))
+			wait = s.mu.rate.Reserve(now, n, float64(s.mu.bytesPerSecond))
 		} else {
 			wait += time.Millisecond // a repair that is due at the same moment goes first
 		}
