@@ -137,7 +137,19 @@ func (s *Service) addHistory(q *pontoonpb.PlanQuery, state *overview.State, out 
 	if status.State == steplog.AtRest && len(out.Steps)+len(out.UnderWay) > 0 { // the reply is newer than the last plan
 		status = steplog.Moving
 	}
+	if status.State == steplog.AtRest {
+		status = s.statusNow(state)
+	}
 	out.History = steps.Summary(now, state.Cluster, status, q.GetHistorySinceUnixMs())
+}
+
+// statusNow returns the status by a fresh plan. The last one may predate a change whose work is queued or blocked, and a
+// script that has just made that change must not be told that rebalancing is over.
+func (s *Service) statusNow(last *overview.State) steplog.Status {
+	var planner balancer.Planner
+	c := s.cluster()
+	plan := planner.Plan(c)
+	return steplog.StatusOf(&overview.State{Leader: last.Leader, Cluster: c, Plan: plan, Work: planner.Work(), Jobs: last.Jobs})
 }
 
 func (s *reports) cloneSteps() *steplog.Log {

@@ -24,7 +24,7 @@ func leafCommands(c *cobra.Command) (leaves []*cobra.Command) {
 // TestChangesTakeYes: a command counts as a change to the cluster unless it is listed here.
 func TestChangesTakeYes(t *testing.T) {
 	noChanges := strings.Fields(`audit check clients console dev du dump events explain heat hot list ls memory nodes plan prefixes
-		ranges server show simulate slow status transactions users verify version watchers`)
+		ranges server show simulate slow status transactions users verify version wait watchers`)
 	createFiles := []string{"backup create", "debug bundle", "import", "salvage", "snapshot restore", "snapshot save"}
 	for _, c := range leafCommands(newRootCommand()) {
 		if slices.Contains(noChanges, c.Name()) {

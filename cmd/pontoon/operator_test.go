@@ -20,6 +20,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/api/guard"
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -53,7 +54,8 @@ var operatorCommands = []string{
 	"job list", "job show $JOB", "job cancel $JOB",
 	"range split /x/1 /x/2", "range merge /x/1", "range presplit /y/ --ranges 2", "range scatter /y/",
 	"rule set /z/ --replicas 5", "rule list", "rule remove /z/",
-	"balance pause", "balance resume", "node drain n2 --no-wait", "node undrain n2", "node decommission n2 --no-wait",
+	"balance pause", "balance wait --timeout 1s", "balance resume",
+	"node drain n2 --no-wait", "node undrain n2", "node decommission n2 --no-wait",
 }
 
 // rootCommands are denied to an operator, also as a dry run. $ROOT has backups that root has made.
@@ -282,7 +284,8 @@ func (h tenantHost) wantPermission(allowed bool, args []string) {
 	command := strings.Join(args, " ")
 	h.wantNoSecret("the output of "+command, out.Bytes())
 	denied := strings.Contains(out.String(), "permission denied")
-	if denied == allowed || (code == 0) != allowed {
+	reportsPause := strings.HasPrefix(command, "balance wait") && code == cli.ExitUnwell
+	if served := code == 0 || reportsPause; denied == allowed || served != allowed {
 		h.t.Errorf("%s: allowed should be %v, but the exit code is %d:\n%s", command, allowed, code, &out)
 	}
 }

@@ -29,7 +29,7 @@ small ones, and balances load across nodes. Each task has its own scheduler, whi
   pontoon balance pause replicas
   pontoon balance settings repairAfter=10m`,
 	}, newBalancePlanCommand(), newBalancePauseCommand(), newBalanceResumeCommand(), newBalanceSettingsCommand(),
-		newSimulateCommand())
+		newBalanceWaitCommand(), newSimulateCommand())
 }
 
 func newBalancePlanCommand() *cobra.Command {

@@ -2,14 +2,17 @@ package admincmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -22,6 +25,8 @@ func newRangeListCommand() *cobra.Command {
 		from string
 		to   string
 		over time.Duration
+
+		prefix, node string
 	)
 	cmd := &cobra.Command{
 		Use:   "list",
@@ -30,6 +35,8 @@ func newRangeListCommand() *cobra.Command {
 group, which holds no keys. For the busiest ranges first, use pontoon top ranges.`,
 		Example: `  pontoon range list
   pontoon range list --endpoints=10.0.0.1:2379 -o json
+  pontoon range list --prefix /registry/pods/
+  pontoon range list --node n2
   pontoon range list --from /registry/ --to /registry0  # overlapping this span`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 1 && req.UserOnly && o.Login.User == "" {
@@ -45,12 +52,28 @@ group, which holds no keys. For the busiest ranges first, use pontoon top ranges
 			}
 			req.Key = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), from))
 			req.RangeEnd = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), to))
-			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) { return rangeList(ctx, a, &req, over) })
+			if prefix != "" {
+				if from != "" || to != "" {
+					return &cli.UsageError{Err: errors.New("--prefix cannot be combined with --from or --to")}
+				}
+				req.Key = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), prefix))
+				req.RangeEnd = keynames.EndOf(req.Key)
+			}
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				table, err := rangeList(ctx, a, &req, over)
+				if err == nil && node != "" {
+					err = table.keepNode(ctx, a, node)
+				}
+				return table, err
+			})
 		},
 	}
 	o.Register(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "list only ranges that contain keys at or after this key")
 	cmd.Flags().StringVar(&to, "to", "", "list only ranges that contain keys before this key")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "list only ranges that contain keys with this prefix")
+	cmd.Flags().StringVar(&node, "node", "", "list only ranges that have a replica on this node")
+	cli.CompleteBy(cmd, "node", o.NodeNames())
 	cmd.Flags().BoolVar(&req.CountKeys, "count", false, "scan ranges whose number of keys is not stored yet")
 	cmd.Flags().DurationVar(&over, "over", 500*time.Millisecond, "sampling duration for the rates; 0 to omit them")
 	user := cmd.Flags().Lookup("user")
@@ -129,6 +152,23 @@ func rangeList(ctx context.Context, a *cli.Conn, req *pontoonpb.RangeListRequest
 		}
 	}
 	return out, nil
+}
+
+// keepNode drops the ranges that have no replica on a node, which is given by its name or ID.
+func (l *rangeTable) keepNode(ctx context.Context, a *cli.Conn, node string) error {
+	id, err := a.NodeNamed(ctx, node)
+	if err != nil {
+		return err
+	}
+	hexID := strconv.FormatUint(id, 16)
+	elsewhere := func(r rangeRow) bool {
+		return !slices.ContainsFunc(r.Replicas, func(replica replicaView) bool { return replica.NodeID == hexID })
+	}
+	l.Ranges = slices.DeleteFunc(l.Ranges, elsewhere)
+	if l.Placement != nil && elsewhere(*l.Placement) {
+		l.Placement = nil
+	}
+	return nil
 }
 
 func (l *rangeTable) Warnings() []string { return l.Errors }
