@@ -138,7 +138,8 @@ func (s *Service) enough(need, free int64) error {
 		return nil
 	}
 	return status.Errorf(codes.ResourceExhausted,
-		"pontoon: the snapshot needs %d MiB more in %s, but only %d MiB are free: free disk space, or use another node",
+		"pontoon: the snapshot needs %d MiB more in %s, but only %d MiB are free beyond what the node reserves: "+
+			"free disk space, or use another node",
 		need>>20, s.cfg.Dir, max(free, 0)>>20)
 }
 

@@ -63,7 +63,7 @@ type GoneError struct {
 
 func (e *GoneError) Error() string {
 	if e.Newest == 0 {
-		return "there is no backup yet: create one with `pontoon backup create`"
+		return "the location has no backups: check its name and that it is mounted, or run `pontoon backup create`"
 	}
 	return fmt.Sprintf("revision %d is not in the backups, which cover revisions %d to %d",
 		e.Revision, e.Oldest, e.Newest)

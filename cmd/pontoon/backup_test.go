@@ -70,7 +70,7 @@ func TestBackup(t *testing.T) {
 	defer d.Stop(t)
 	r := &backupRun{t: t, cli: d.Client(t)}
 	place := filepath.Join(t.TempDir(), "backups")
-	r.says("there is no backup yet", 1, "backup", "restore", place, "--prefix=")
+	r.says("the location has no backups: check its name and that it is mounted", 1, "backup", "restore", place, "--prefix=")
 	for i := range 150 { // more than a restore reads at once
 		r.put(fmt.Sprintf("app/%03d", i), "old")
 	}
