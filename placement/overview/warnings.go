@@ -167,6 +167,6 @@ func (s *State) full(n *balancer.Node) *pontoonpb.Problem {
 	m.RangesTotal, m.Severe = uint32(total), true
 	m.Text = fmt.Sprintf("%s is full, so %s with a replica on it cannot accept more data: %s",
 		s.name(n.ID), humanize.GroupedCount(total, "range"), some(m.Ranges, total)) + s.shedding(n)
-	m.Remedy = "compact and defragment, delete unneeded keys, or " + grow
+	m.Remedy = "delete unneeded keys (see pontoon keys du) and then compact, or " + grow
 	return m
 }
