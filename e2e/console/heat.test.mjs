@@ -83,8 +83,8 @@ test('a selection stays while the pointer moves and the rows change, and leads t
   await until('a hot row under the pointer', async () => {
     y += 2
     await page.mouse.move(x, y, { steps: 2 })
-    const [start] = await readout.locator('.key').allTextContents()
-    return start?.startsWith('/orders/hot/')
+    const [start, end] = await readout.locator('.key').allTextContents() // the first row has only an end
+    return end && start.startsWith('/orders/hot/')
   })
   await page.mouse.down()
   await page.mouse.up()
