@@ -85,13 +85,14 @@ func TestAdoptAndRestore(t *testing.T) {
 }
 
 // serveImport runs a single node with the data of a backup or snapshot.
-func serveImport(t *testing.T, from string) *backupRun {
+func serveImport(t *testing.T, from string, flags ...string) *backupRun {
 	dir, root, ended := t.TempDir(), newRootCommand(), make(chan struct{})
 	url := "unix://" + filepath.Join(dir, "s")
-	root.SetArgs([]string{
+	args := []string{
 		"server", "--import=" + from, "--data-dir=" + filepath.Join(dir, "data"), "--log-level=error",
 		"--listen-client-urls=" + url, "--advertise-client-urls=" + url, "--listen-peer-urls=http://127.0.0.1:0",
-	})
+	}
+	root.SetArgs(append(args, flags...))
 	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{url}, Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)

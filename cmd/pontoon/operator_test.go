@@ -292,6 +292,7 @@ func (h tenantHost) wantPermission(allowed bool, args []string) {
 
 // placementVariables returns the range of the planted key, and names of nodes by their part in it.
 func (h tenantHost) placementVariables() map[string]string {
+	h.awaitThreeReplicas() // a move that began before the pause may still have a learner
 	shown, err := pontoonpb.NewAdminClient(h.cli.ActiveConnection()).RangeShow(h.t.Context(), &pontoonpb.RangeShowRequest{Key: []byte(plantedKey)})
 	h.must(shown, err)
 	members, err := h.cli.MemberList(h.t.Context())

@@ -145,8 +145,9 @@ func TestFilesCarryFloorsQuotasAndRules(t *testing.T) {
 			t.Fatal("the salvage failed")
 		}
 	}
+	const eligible = "--node-labels=role=main"
 	for _, name := range []string{"snapshot.db", "backup.db", "--rewind.db", "--rewind=false.db"} {
-		h := tenantHost{serveImport(t, filepath.Join(files, name)), files}
+		h := tenantHost{serveImport(t, filepath.Join(files, name), eligible), files}
 		h.must(h.cli.AuthStatus(t.Context()))
 		root, blue := h.as("root"), h.as("blue")
 		root.run(0, "quota list", "/app/")
@@ -161,6 +162,6 @@ func TestFilesCarryFloorsQuotasAndRules(t *testing.T) {
 		}
 	}
 	offline, file := &backupRun{t: t}, filepath.Join(files, "snapshot.db")
-	offline.says("Restored settings: 1 quota, 1 placement rule", 0, "import", file, "--data-dir", t.TempDir())
+	offline.says("Restored settings: 1 quota, 1 placement rule", 0, "import", file, eligible, "--data-dir", t.TempDir())
 	offline.says(`placement rules \(--without-settings`, 0, "import", file, "--without-settings", "--data-dir", t.TempDir())
 }
