@@ -12,8 +12,8 @@ import (
 // seals the log: the node stops serving the calls that it would have to record.
 
 const (
-	// sealTime is how long a seal lasts. It covers the final copy and the removal, and expires in case that is cancelled.
-	sealTime = 15 * time.Second
+	// SealTime is how long a seal lasts. It covers the final copy and the removal, and expires in case that is cancelled.
+	SealTime = 15 * time.Second
 	// drainTimeout limits the wait for calls in flight, because one may wait for a lock indefinitely.
 	drainTimeout = 2 * time.Second
 	drainPoll    = 10 * time.Millisecond
@@ -37,9 +37,9 @@ func (l *Log) Enter() bool {
 // Leave ends a call that Enter has admitted.
 func (l *Log) Leave() { l.seal.inFlight.Add(-1) }
 
-// sealAndDrain makes Enter refuse calls for sealTime, and waits for those in flight.
+// sealAndDrain makes Enter refuse calls for SealTime, and waits for those in flight.
 func (l *Log) sealAndDrain(ctx context.Context) {
-	until := time.Now().Add(sealTime)
+	until := time.Now().Add(SealTime)
 	l.seal.until.Store(&until)
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()

@@ -31,7 +31,7 @@ func TestFinalCopyAwaitsCallsInFlight(t *testing.T) {
 		if leaving.Enter() {
 			t.Error("a call is served after the final copy")
 		}
-		time.Sleep(sealTime)
+		time.Sleep(SealTime)
 		if !leaving.Enter() {
 			t.Error("the seal does not expire")
 		}

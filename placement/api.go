@@ -53,6 +53,8 @@ type Config struct {
 	Unforgotten func(decider.Unforgotten)
 	// InheritAudit copies the audit files of a leaving node to another. The node is removed only once that succeeds.
 	InheritAudit func(context.Context, AuditCopy) error
+	// AuditSealTime is for how long a final copy keeps its source from serving audited calls.
+	AuditSealTime time.Duration
 	// Executor executes the steps that the balance plans while this replica leads.
 	// Balance has the values of settings that the operator has not set.
 	Executor   Executor

@@ -202,7 +202,7 @@ func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 	if len(out.Unfinished) > 0 {
 		out.UnfinishedWhy = s.whyUnfinished()
 	}
-	out.AuditCopied = s.retirement.copiedNodes()
+	out.AuditCopied = s.retirement.copiedNodes(s.cfg.Clock.Now())
 	byNode := map[ids.NodeID]*pontoonpb.NodeStanding{}
 	for i, n := range c.Nodes {
 		st := &pontoonpb.NodeStanding{Live: n.Live, SilentMs: n.Silent.Milliseconds(), CapacityBytes: n.CapacityBytes, FreeBytes: n.FreeBytes}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -37,28 +38,49 @@ type retirement struct {
 	failed  atomic.Pointer[error] // see RetirementErr
 
 	mu     sync.Mutex
-	copied []uint64 // guarded by mu; see copiedNodes
+	copies []finalCopy // guarded by mu
 }
 
-// copiedMax is how many removals a leader remembers. Only a command that is waiting for one asks.
-const copiedMax = 1024
-
-// copiedNodes returns the nodes whose removal this leader has proposed after a final copy.
-func (r *retirement) copiedNodes() []uint64 {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.Clone(r.copied)
+// finalCopy is a finished final copy of a node's audit files. It is complete only while the node is sealed, or if the node
+// was removed in that time. Otherwise the node may have served more calls.
+type finalCopy struct {
+	node          ids.NodeID
+	sealedUntil   time.Duration // on Config.Clock
+	removedInTime bool
 }
 
-func (r *retirement) setCopied(node ids.NodeID, copied bool) {
+// copiesMax is how many final copies a leader remembers. Only a command that is waiting for one asks.
+const copiesMax = 1024
+
+// copiedNodes returns the nodes of whose audit files this leader knows a complete copy.
+func (r *retirement) copiedNodes(now time.Duration) (nodes []uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.copied = slices.DeleteFunc(r.copied, func(id uint64) bool { return id == uint64(node) })
-	if copied {
-		r.copied = append(r.copied, uint64(node))
+	for _, c := range r.copies {
+		if c.removedInTime || now < c.sealedUntil {
+			nodes = append(nodes, uint64(c.node))
+		}
 	}
-	if len(r.copied) > copiedMax {
-		r.copied = r.copied[1:]
+	return nodes
+}
+
+func (r *retirement) noteCopy(node ids.NodeID, sealedUntil time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.copies = slices.DeleteFunc(r.copies, func(c finalCopy) bool { return c.node == node })
+	r.copies = append(r.copies, finalCopy{node: node, sealedUntil: sealedUntil})
+	if len(r.copies) > copiesMax {
+		r.copies = r.copies[1:]
+	}
+}
+
+func (r *retirement) noteRemoval(node ids.NodeID, now time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for i, c := range r.copies {
+		if c.node == node && now < c.sealedUntil {
+			r.copies[i].removedInTime = true
+		}
 	}
 }
 
@@ -78,11 +100,11 @@ func (s *Service) retire(ctx context.Context, c *balancer.Cluster) {
 	for _, n := range emptied(c) {
 		switch {
 		case n.Expected:
-			s.remove(n, false)
+			s.remove(n)
 		case !n.Live && n.Silent >= lostAfter:
 			s.log.Warn("failed to copy the audit files of an unreachable node; they remain only in its data directory",
 				zap.Stringer("node", n.ID), zap.String("name", n.Name))
-			s.remove(n, false)
+			s.remove(n)
 		default:
 			live = append(live, n)
 		}
@@ -139,11 +161,11 @@ func (s *Service) inheritAndRemove(ctx context.Context, nodes []balancer.Node, h
 		switch {
 		case !s.stillEmptied(n.ID), errors.Is(err, errDecommissionCancelled):
 		case err == nil:
-			s.remove(n, true)
+			s.remove(n)
 		case errors.Is(err, ErrAuditUnsupported):
 			s.log.Warn("a node of 0.8.0 cannot hand over its audit files; they remain only in its data directory",
 				zap.Stringer("node", n.ID), zap.String("name", n.Name))
-			s.remove(n, false)
+			s.remove(n)
 		default:
 			failed = cmp.Or(failed, fmt.Errorf("%s: %w", n.Name, err))
 		}
@@ -177,7 +199,12 @@ func (s *Service) copyAudit(ctx context.Context, from, to ids.NodeID) error {
 	if !s.stillEmptied(from) {
 		return errDecommissionCancelled
 	}
-	return s.cfg.InheritAudit(ctx, AuditCopy{From: from, To: to, Final: true})
+	sealedUntil := s.cfg.Clock.Now() + s.cfg.AuditSealTime // the seal begins later, so it lasts at least so long
+	if err := s.cfg.InheritAudit(ctx, AuditCopy{From: from, To: to, Final: true}); err != nil {
+		return err
+	}
+	s.retirement.noteCopy(from, sealedUntil)
+	return nil
 }
 
 // stillEmptied reports whether a node is still to be removed. An operator may have returned it to service during the copy.
@@ -185,10 +212,13 @@ func (s *Service) stillEmptied(id ids.NodeID) bool {
 	return slices.ContainsFunc(emptied(s.cluster()), func(n balancer.Node) bool { return n.ID == id })
 }
 
-func (s *Service) remove(n balancer.Node, auditCopied bool) {
-	s.retirement.setCopied(n.ID, auditCopied)
+func (s *Service) remove(n balancer.Node) {
 	s.log.Info("removing a node that has no replicas left", zap.Stringer("node", n.ID), zap.String("name", n.Name))
 	gone := &pontoonpb.SetNodeState{Node: uint64(n.ID), State: pontoonpb.NodeState_NODE_GONE}
 	command := &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_SetNodeState{SetNodeState: gone}}
-	s.proposeAsync(command, func(catalog.Result) {})
+	s.proposeAsync(command, func(result catalog.Result) {
+		if result.Err == nil {
+			s.retirement.noteRemoval(n.ID, s.cfg.Clock.Now())
+		}
+	})
 }

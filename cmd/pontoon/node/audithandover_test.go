@@ -141,6 +141,7 @@ func TestAnotherNodeInherits(t *testing.T) {
 		}
 		o.awaitRemoval(leaving)
 		o.wantAllRecords()
+		time.Sleep(audit.SealTime)
 		if copied := checked(o.admin().Plan(o.ctx, &pontoonpb.PlanQuery{})).AuditCopied; !slices.Equal(copied, []uint64{id}) {
 			t.Errorf("the leader reports copies of %x, want %x", copied, id)
 		}
@@ -169,5 +170,29 @@ func TestDecommissionKeepsLastRecords(t *testing.T) {
 		if len(resp.Lines) != served || served == 0 {
 			t.Errorf("got %d records and the errors %q, want %d records", len(resp.Lines), resp.Errors, served)
 		}
+	})
+}
+
+// TestSlowFinalCopyIsNotConfirmed: the seal expires during the copy, so the node serves calls whose records stay behind.
+func TestSlowFinalCopyIsNotConfirmed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := operate(t, "aaaa", func(c *Config) {
+			c.FS = errorfs.Wrap(c.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+				if op.Kind == errorfs.OpFileWriteAt && strings.Contains(op.Path, "inherited") {
+					time.Sleep(audit.SealTime)
+				}
+				return nil
+			}))
+		})
+		leaving := o.ms[1].n
+		o.setState(uint64(leaving.ID()), pontoonpb.NodeState_NODE_LEAVING)
+		o.await("the node is removed", 5*time.Minute, func() bool {
+			leaving.audit.Record(audit.Call{Time: time.Now(), Method: pb.Auth_RoleAdd_FullMethodName, Request: &pb.AuthRoleAddRequest{}})
+			return len(leaving.Err()) > 0
+		})
+		if copied := checked(o.admin().Plan(o.ctx, &pontoonpb.PlanQuery{})).AuditCopied; len(copied) > 0 {
+			t.Errorf("the leader reports complete copies of %x", copied)
+		}
+		o.awaitRemoval(o.ms[1])
 	})
 }

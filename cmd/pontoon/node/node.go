@@ -310,7 +310,7 @@ func (n *Node) openPlacement() (err error) {
 		Node: n.id.Node, Engine: n.placementEngine, Clock: c.Clock, LeaseDuration: c.ElectionTimeout, Proof: proof,
 		Transport: n.net, Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(), Wall: n.wall,
 		Unforgotten: n.recoverDecision, OnMembership: n.peers.Wake, InheritAudit: auditHandover{n}.inherit,
-		Logger: n.log, Registerer: c.Registerer,
+		AuditSealTime: audit.SealTime, Logger: n.log, Registerer: c.Registerer,
 	})
 	if err != nil {
 		return err
