@@ -34,6 +34,7 @@ func TestTrafficKeepsAdministrativeRecords(t *testing.T) {
 	for name, traffic := range map[string]Call{
 		"puts":                       {Method: pb.KV_Put_FullMethodName, Privileged: true},
 		"compactions":                {Method: pb.KV_Compact_FullMethodName, Privileged: true},
+		"range checks":               {Method: pontoonpb.Admin_RangeCheck_FullMethodName, Privileged: true},
 		"searches":                   {Method: pontoonpb.Admin_Audit_FullMethodName, Privileged: true},
 		"a tenant's defragmentation": {Method: pb.Maintenance_Defragment_FullMethodName},
 		"anonymous timeouts":         {Method: pb.Auth_RoleAdd_FullMethodName, Err: context.Canceled},

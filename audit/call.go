@@ -150,10 +150,11 @@ func OnlyReads(method string, req any) bool {
 }
 
 // IsAdministrative reports whether a method's records can belong to the second series. Programs repeat compactions and
-// inspections as part of their normal work, so these would evict the rest.
+// inspections as part of their normal work, and a check makes a call for each range, so these would evict the rest.
 func IsAdministrative(method string) bool {
 	name := shortName(method)
-	return LevelOf(name) == Changes && name != "KV/Compact" && !inspections[name]
+	isRoutine := name == "KV/Compact" || name == "Admin/RangeCheck" || inspections[name]
+	return LevelOf(name) == Changes && !isRoutine
 }
 
 // isAdministrative reports whether a call belongs to the second series. An unknown outcome counts: otherwise a client
