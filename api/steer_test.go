@@ -24,6 +24,7 @@ type fakePlacement struct {
 	silent uint64 // node
 	mu     sync.Mutex
 	states map[ids.NodeID]pontoonpb.NodeState
+	absent ids.NodeID // SetNodeState does not find it
 	jobs   []*pontoonpb.JobRecord
 	ended  []uint64
 	set    map[string][]byte
@@ -44,6 +45,9 @@ func (f *fakePlacement) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoo
 func (f *fakePlacement) SetNodeState(_ context.Context, node ids.NodeID, state pontoonpb.NodeState) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if node == f.absent {
+		return status.Error(codes.NotFound, "no such node")
+	}
 	f.states[node] = state
 	return f.err
 }
@@ -283,6 +287,13 @@ func TestNodeStates(t *testing.T) {
 	st.refusal = ""
 	if _, err := admin.NodeState(ctx, leave); err != nil || st.states[2] != leave.State || st.states[3] != leave.State {
 		t.Errorf("%v; states %v", err, st.states)
+	}
+	// The audit log takes NotFound to mean that nothing has changed.
+	for absent, want := range map[ids.NodeID]codes.Code{2: codes.NotFound, 3: codes.Aborted} {
+		st.absent = absent
+		if _, err := admin.NodeState(ctx, leave); status.Code(err) != want {
+			t.Errorf("without node %v: got %v, want %v", absent, err, want)
+		}
 	}
 }
 

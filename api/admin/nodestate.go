@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -47,29 +48,88 @@ func (s *Service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*po
 			return &pontoonpb.Recorded{}, p.SetLabels(ctx, ids.NodeID(r.Node), r.Labels)
 		})
 	}
-	// The cluster may have changed since the caller's preview, if it had one. A return to service is always safe.
-	if !returnsToService {
-		preview, err := s.judge(ctx, &pontoonpb.PlanQuery{Suppose: r})
-		if err != nil {
-			return nil, err
-		}
-		if refusal := preview.Verdict.Refusal; refusal != "" {
-			return nil, status.Error(codes.FailedPrecondition, "pontoon: "+refusal)
-		}
+	if returnsToService { // that is always safe
+		return &pontoonpb.Recorded{}, s.setState(ctx, r.Node, r.State)
 	}
-	for i, node := range append([]uint64{r.Node}, r.Others...) {
-		_, err := askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
-			return nil, p.SetNodeState(ctx, ids.NodeID(node), r.State)
-		})
-		if err != nil && i > 0 {
-			return nil, status.Errorf(status.Code(err), "%s; the nodes before node %v are being removed, so repeat the request",
+	// The cluster may have changed since the caller's preview, if it had one.
+	preview, err := s.judge(ctx, &pontoonpb.PlanQuery{Suppose: r})
+	if err != nil {
+		return nil, err
+	}
+	if refusal := preview.Verdict.Refusal; refusal != "" {
+		return nil, status.Error(codes.FailedPrecondition, "pontoon: "+refusal)
+	}
+	for i, node := range namedNodes(r) {
+		err := s.setState(ctx, node, r.State)
+		if err != nil && i > 0 { // the error's own code might say that nothing has changed
+			return nil, status.Errorf(codes.Aborted, "%s; the nodes before node %v are being removed, so repeat the request",
 				status.Convert(err).Message(), ids.NodeID(node))
 		}
 		if err != nil {
 			return nil, err
 		}
 	}
+	if r.State == pontoonpb.NodeState_NODE_LEAVING {
+		// The change is made, so a client that disconnects must not skip its confirmation.
+		return &pontoonpb.Recorded{}, s.confirmDecommission(context.WithoutCancel(ctx), r, preview)
+	}
 	return &pontoonpb.Recorded{}, nil
+}
+
+// confirmDecommission takes a decommission back if it is not safe together with one that began after its verdict. Each
+// request stores its change before it looks for others, so at least one of two concurrent requests sees the other.
+func (s *Service) confirmDecommission(ctx context.Context, r *pontoonpb.SetNodeState, before *pontoonpb.PlanReply) error {
+	now, err := unjudged{s}.Plan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return unconfirmed(err)
+	}
+	leftMeanwhile := func(n *pontoonpb.NodeStanding) bool {
+		id := n.GetNode().GetId()
+		return leaves(n.GetNode().GetState()) && !leaves(stateIn(before, id)) && !slices.Contains(namedNodes(r), id)
+	}
+	if !slices.ContainsFunc(now.Nodes, leftMeanwhile) {
+		return nil
+	}
+	again, err := s.judge(ctx, &pontoonpb.PlanQuery{Suppose: r})
+	if err != nil {
+		return unconfirmed(err)
+	}
+	isRemoved := func(node uint64) bool { return stateIn(again, node) == pontoonpb.NodeState_NODE_GONE }
+	if again.Verdict.Refusal == "" || slices.ContainsFunc(namedNodes(r), isRemoved) { // a removal is final
+		return nil
+	}
+	for _, node := range namedNodes(r) {
+		if err := s.setState(ctx, node, stateIn(before, node)); err != nil {
+			return unconfirmed(err)
+		}
+	}
+	return status.Error(codes.FailedPrecondition, "pontoon: another node began to leave at the same time: "+again.Verdict.Refusal)
+}
+
+func unconfirmed(err error) error {
+	return status.Errorf(codes.Aborted, "%s; the decommission has begun, but may conflict with another one: "+
+		"check pontoon node list, and repeat the request or run pontoon node undrain", status.Convert(err).Message())
+}
+
+func (s *Service) setState(ctx context.Context, node uint64, state pontoonpb.NodeState) error {
+	_, err := askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+		return nil, p.SetNodeState(ctx, ids.NodeID(node), state)
+	})
+	return err
+}
+
+func namedNodes(r *pontoonpb.SetNodeState) []uint64 { return append([]uint64{r.Node}, r.Others...) }
+
+func leaves(state pontoonpb.NodeState) bool { return state >= pontoonpb.NodeState_NODE_LEAVING }
+
+// stateIn returns a node's state in a plan. A node that has joined since then counts as in service.
+func stateIn(plan *pontoonpb.PlanReply, node uint64) pontoonpb.NodeState {
+	for _, n := range plan.Nodes {
+		if n.GetNode().GetId() == node {
+			return n.Node.State
+		}
+	}
+	return pontoonpb.NodeState_NODE_UP
 }
 
 // checkState rejects unknown states. Protobuf accepts any number, and the planner would take some for a removal.

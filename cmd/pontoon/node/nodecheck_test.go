@@ -2,6 +2,7 @@ package node
 
 import (
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -48,6 +49,41 @@ func TestNodeChangesAreJudged(t *testing.T) {
 		o.wantRefused(drain, "Nothing was changed")
 		checked(o.admin().NodeState(o.ctx, &pontoonpb.SetNodeState{Node: failing, State: pontoonpb.NodeState_NODE_GONE}))
 	})
+}
+
+// TestConcurrentDecommissions: two nodes get a request each at the same moment. Either one alone is safe.
+func TestConcurrentDecommissions(t *testing.T) {
+	for zones, bothFit := range map[string]bool{"aaaa": false, "aaaaa": true} {
+		synctest.Test(t, func(t *testing.T) {
+			o := operate(t, zones, nil)
+			time.Sleep(time.Minute)
+			var errs [2]error
+			var requests sync.WaitGroup
+			for i := range errs {
+				set := &pontoonpb.SetNodeState{Node: uint64(o.ms[i].n.ID()), State: pontoonpb.NodeState_NODE_LEAVING}
+				requests.Go(func() { _, errs[i] = o.ms[2+i].n.Admin().NodeState(o.ctx, set) })
+			}
+			requests.Wait()
+			if accepted := errs[0] == nil && errs[1] == nil; accepted != bothFit {
+				t.Fatalf("with %d nodes, the requests return %v", len(zones), errs)
+			}
+			time.Sleep(2 * time.Minute)
+			for i, err := range errs {
+				if err != nil && status.Code(err) != codes.FailedPrecondition {
+					t.Errorf("got %v, want a refusal", err)
+				}
+				if stays := o.isMember(uint64(o.ms[i].n.ID())); stays != (err != nil) {
+					t.Errorf("the request returned %v, and the node is a member: %v", err, stays)
+				}
+				if err == nil {
+					o.awaitRemoval(o.ms[i])
+				}
+			}
+			if replicas := o.at("k").Range.Replicas; len(replicas) != 3 {
+				t.Errorf("got the replicas %v, want 3", replicas)
+			}
+		})
+	}
 }
 
 // TestPlanRespectsPinnedLeader: the plan that an operator sees lists no transfer that a pin prevents.
