@@ -75,6 +75,7 @@ func TestRestoreKeepsSettingsOfNewTenant(t *testing.T) {
 		h.create("blue")
 		h.run(0, "tenant set blue --keys 222 --leases 333", "")
 		h.run(0, "rule set /blue/ --replicas=1 --yes", "")
+		blueRule := h.storedRules()
 		point := h.put("/blue/k", "1")
 		h.put("/blue/k", "2")
 		h.create("late")
@@ -83,6 +84,12 @@ func TestRestoreKeepsSettingsOfNewTenant(t *testing.T) {
 		h.put("/late/k", "1")
 		h.run(0, "backup create $DIR/b", "")
 
+		restored := h.restored(point).as("root")
+		restored.run(0, "tenant show blue", "(?s)of 222.*of 333")
+		restored.run(0, "tenant show old", "of 111")
+		if got := restored.storedRules(); got != blueRule {
+			t.Errorf("got the rules %s, want %s", got, blueRule)
+		}
 		offline := &backupRun{t: t}
 		for _, flag := range []string{"--yes", "--users-from=later", "--without-auth"} {
 			offline.says("Restored settings: .*3 quotas, 1 placement rule", 0,

@@ -303,7 +303,7 @@ func (o *restoreOptions) fileSettings(ctx context.Context, a *archive.Archive, p
 	if o.withoutSettings {
 		return nil, nil
 	}
-	all, _, err := a.SettingsAt(ctx, p)
+	all, _, err := SettingsAt(ctx, a, p, o.usersFrom)
 	if err != nil {
 		return nil, fmt.Errorf("failed to read quotas and placement rules: %w (use --without-settings to skip them)", err)
 	}
