@@ -46,7 +46,8 @@ func TestKeys(t *testing.T) {
 		h.run(0, "keys ls /a/", `KEY +SIZE +MODIFIED\n/a/1 +3 B +\d+\n/a/d/ +- +-\n/a/lock `)
 		h.run(0, "keys ls /a/ --limit 1", "continue with --from /a/d/\n")
 		h.run(0, "keys ls /a/ --from /a/d/", `MODIFIED\n/a/d/ `)
-		h.run(0, "keys du", `"" +4 +38 B\n/a/ +3 +27 B\n`)
+		h.run(0, "keys du", `"" +4 +38 B\n/a/ +3 +27 B\n\(in no directory\) +1 +11 B\n`)
+		h.run(0, "keys du /a/", `/a/d/ +1 +9 B\n\(in no directory\) +2 +18 B\n`)
 		h.run(0, "keys dump /a/ --out $DIR/f", `Dumped 3 keys at revision \d+\.\n.*1 leased key`)
 		h.run(1, "keys dump /a/ --out $DIR", "not a regular file")
 

@@ -77,6 +77,7 @@ func (o *usageOptions) measure(ctx context.Context, c *cli.Conn, stderr io.Write
 	}
 	sums.finish()
 	report := &usageReport{Revision: revision, Total: sums.total.row(), Directories: []usageRow{}, Omitted: sums.omitted}
+	report.Direct = usageRow{Keys: sums.direct.keys, Bytes: sums.direct.bytes, text: "(in no directory)"}
 	for _, dir := range sums.largest {
 		report.Directories = append(report.Directories, dir.row())
 	}
@@ -101,6 +102,7 @@ type directorySums struct {
 	depth, limit int
 
 	total   directory
+	direct  directory   // the keys that are in no directory below the prefix
 	open    []directory // those of the last key, outermost first
 	largest []directory
 	omitted int64
@@ -123,6 +125,9 @@ func (s *directorySums) add(key []byte, valueBytes int) {
 	}
 	size := int64(len(key) + valueBytes)
 	s.total.add(size)
+	if childDirectory(key, len(s.total.prefix)) == nil {
+		s.direct.add(size)
+	}
 	for i := range s.open {
 		s.open[i].add(size)
 	}
@@ -170,6 +175,7 @@ type usageReport struct {
 	Revision    int64      `json:"revision"`
 	Total       usageRow   `json:"total"`
 	Directories []usageRow `json:"directories"`
+	Direct      usageRow   `json:"direct"`  // the keys that are in no directory below the prefix
 	Omitted     int64      `json:"omitted"` // smaller directories beyond --limit
 }
 
@@ -190,7 +196,11 @@ func (d *directory) row() usageRow {
 // Print implements cli.Answer.
 func (r *usageReport) Print(w io.Writer, wide bool) error {
 	table := term.NewTable(w, wide, []string{"PREFIX", "KEYS", "SIZE"})
-	for _, row := range slices.Concat([]usageRow{r.Total}, r.Directories) {
+	rows := slices.Concat([]usageRow{r.Total}, r.Directories)
+	if r.Direct.Keys > 0 {
+		rows = append(rows, r.Direct)
+	}
+	for _, row := range rows {
 		table.Row(row.text, humanize.Number(int(row.Keys)), humanize.Bytes(uint64(row.Bytes)))
 	}
 	if err := table.End(); err != nil || r.Omitted == 0 {

@@ -36,6 +36,9 @@ func TestDirectorySums(t *testing.T) {
 		if got.String() != tc.want || sums.total.keys != int64(len(keys)) {
 			t.Errorf("%+v: got %s", tc, &got)
 		}
+		if sums.direct.keys != 2 || sums.direct.bytes != 203 {
+			t.Errorf("%+v: got %+v in no directory, want the keys / and /a", tc, sums.direct)
+		}
 	}
 }
 
