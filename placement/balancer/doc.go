@@ -22,9 +22,28 @@
 //  4. Plan again after some seconds, with the Moves, HotSince and Trends of the last plan, and the steps that have
 //     failed. Call Advance in between.
 //
+// # Terms
+//
+// docs/internals/glossary.md defines those that other packages use too.
+//
+//   - defect: a node beyond its margin, or a pair of nodes beyond the budget of the copysets. It is the reason for a
+//     new layout.
+//   - detour: an order of a move's replacements that would spread the range worse than both its old and its new nodes
+//     do.
+//   - draft: the steps and refusals of the plan that is being made.
+//   - heir: a node that takes over data when another node's share is limited.
+//   - layout: the assignment of a pool's ranges to copysets.
+//   - ledger: the planner's account of what each node will hold once all planned moves are done.
+//   - margin: how far a node may be from its quota before replicas move.
+//   - pool: the ranges with the same replication factor and the same eligible nodes.
+//   - run: adjacent ranges with the same copyset, or the same leader.
+//   - sketch: a proposed layout, which is improved one replica at a time.
+//   - survey: the planner's one pass over all ranges, which finds those that need work.
+//   - weight: what a range counts for in a layout: its current bytes, or 1 if range sizes are fixed.
+//
 // # From a survey to a step
 //
-// Start with cluster.go, then follow Planner.Plan in plan.go through these stages. docs/internals/glossary.md defines the terms.
+// Start with cluster.go, then follow Planner.Plan in plan.go through these stages.
 //
 //  1. Survey. The ledger (ledger.go) opens an account for each node. One pass over the ranges (survey.go) fills the
 //     accounts, assigns each range to the pool of nodes that its rule allows (pool.go), and lists the ranges that need work.

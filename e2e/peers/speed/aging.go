@@ -45,6 +45,14 @@ type aging struct {
 
 // soakAging repeats a cycle of maintenance under the load of short-lived tenants. A restart would hide a leak, so it
 // measures two nodes that are restarted only before the first sample and after the last. One of them has the sequencer.
+//
+// Tenants are created, write under a lock, and are deleted. Each compares its events, list and count with its writes, and
+// waits for its leases to expire. No request may fail. In each cycle, a node joins, three nodes restart in turn, and the
+// new node is decommissioned. A backup is then restored into a new cluster, and compared. A standby follows the cluster,
+// and is compared and cut at the end.
+//
+// On the two nodes and the standby, the last quarter's median may exceed the second quarter's by 10% for goroutines
+// (without idle gRPC workers), descriptors and metric series, and by 20% for heap and disk use.
 func soakAging(o *options) []*figure {
 	quarter := o.duration(time.Hour) / 4
 	cycles := 4 * max(1, int(quarter/agingCycle))
