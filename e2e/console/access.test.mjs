@@ -54,6 +54,7 @@ test('an operator is offered what the role permits, and nothing else', async () 
   for (const view of ['heat', 'tenants', 'nodes', 'plan?do=settings', 'rules', 'activity']) {
     await show(page, cluster.url, view)
     await check(page, `${view} as an operator`) // no request was denied
+    assert.equal(await page.locator('a[href^="#/keys"]').count(), 0, `${view} links to keys`)
   }
   const views = await page.getByRole('navigation', { name: 'Activity' }).getByRole('link').allTextContents()
   assert.deepEqual(views, ['slow requests', 'users', 'watchers', 'transactions'])

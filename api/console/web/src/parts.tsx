@@ -6,18 +6,29 @@ import { useEffect, useState } from 'preact/hooks'
 import { Denied } from './access'
 import { compacted, denied } from './api'
 import { type Bytes, boundText, fromBase64, keyText } from './bytes'
-import { isReadOnly, type Polled } from './data'
+import { isReadOnly, mayHaveKeys, type Polled } from './data'
 import type { Tone } from './health'
 import { href, type Params, type Screen } from './route'
 import { duration, time } from './text'
 
 /** A link to a screen. */
 export function Link(p: { to: Screen; params?: Params; title?: string; class?: string; children?: ComponentChildren }) {
+  // Following the link would only leave a refused request in the audit log.
+  if (p.to === 'keys' && !mayHaveKeys()) return <span title={p.title}>{p.children}</span>
   return (
     <a href={href(p.to, p.params)} title={p.title} class={p.class}>
       {p.children}
     </a>
   )
+}
+
+/** The link "keys" of a list of links. A user without keys does not get it. */
+export function KeysLink({ prefix }: { prefix: string }) {
+  return mayHaveKeys() ? (
+    <Link to="keys" params={{ prefix }}>
+      keys
+    </Link>
+  ) : null
 }
 
 /** Stored text. Blanks that could be overlooked are marked: tabs, runs of spaces, and spaces at either end. */

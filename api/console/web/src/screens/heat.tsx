@@ -6,7 +6,7 @@ import { fromBase64, keyBytes, keyText, toBase64 } from '../bytes'
 import { nodeName, overview, usePoll } from '../data'
 import { HeatMap, Scale } from '../heatmap'
 import { type Area, areaOf, bound, compact, type Group, groups, type Spot, spotAt } from '../heatrows'
-import { AsOf, Key, KeyText, Lacks, Link, Missing, Table, Tabs } from '../parts'
+import { AsOf, Key, KeysLink, KeyText, Lacks, Link, Missing, Table, Tabs } from '../parts'
 import { change, href, route } from '../route'
 import { num, percent, rate, size, time } from '../text'
 import type { HeatResponse as Data, HeatKind, HeatRow } from '../types'
@@ -224,9 +224,7 @@ function Leads({ row, clear }: { row: HeatRow; clear: () => void }) {
           range {row.range_id}
         </Link>
       )}
-      <Link to="keys" params={{ prefix: start.slice(0, start.lastIndexOf('/') + 1) }}>
-        keys
-      </Link>
+      <KeysLink prefix={start.slice(0, start.lastIndexOf('/') + 1)} />
       {range && start && (
         <Link to="ranges" params={{ ...range, do: 'split', at: start }}>
           split here

@@ -6,7 +6,7 @@ import { addressed, fromBase64, keyBytes, keyText, spanText, toBase64 } from '..
 import { Change, type Proposal } from '../change'
 import { isViewer, nodeName, nodeOf, overview, usePoll } from '../data'
 import { rangeTone } from '../health'
-import { Acts, AsOf, Bound, type Column, Key, Lacks, Link, Missing, SortBy, Table } from '../parts'
+import { Acts, AsOf, Bound, type Column, Key, KeysLink, Lacks, Link, Missing, SortBy, Table } from '../parts'
 import { change, href, route } from '../route'
 import { count, plural, rate, size } from '../text'
 import type {
@@ -197,9 +197,7 @@ function Detail({ row, reload }: { row: RangeRow; reload: () => void }) {
         <Acts now={act} acts={acts} open={open} />
         {users && !isViewer() && (
           <>
-            <Link to="keys" params={{ prefix: folder(start.key) }}>
-              keys
-            </Link>
+            <KeysLink prefix={folder(start.key)} />
             <Link to="heat" params={{ key: keyText(start.key), end: keyText(addressed(fromBase64(d.end)).key) }}>
               heat
             </Link>

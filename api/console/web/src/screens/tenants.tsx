@@ -3,7 +3,7 @@
 import { admin } from '../api'
 import { keyBytes, keyText, prefixEnd } from '../bytes'
 import { usePoll } from '../data'
-import { AsOf, type Column, Lacks, Link, Meter, Missing, SortBy, Table, Tile } from '../parts'
+import { AsOf, type Column, KeysLink, Lacks, Link, Meter, Missing, SortBy, Table, Tile } from '../parts'
 import { change, href, route } from '../route'
 import {
   activeAdoptions,
@@ -170,9 +170,7 @@ function Detail({ of }: { of: Tenant }) {
   return (
     <div class="panel">
       <p class="links">
-        <Link to="keys" params={{ prefix }}>
-          keys
-        </Link>
+        <KeysLink prefix={prefix} />
         <Link to="ranges" params={{ search: prefix }}>
           ranges
         </Link>
