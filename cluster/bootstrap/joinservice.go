@@ -135,7 +135,7 @@ func (s *JoinService) introduction(who placement.NodeInfo, l *memberlist.List) (
 	if who.DiskID != 0 {
 		reason := &pontoonpb.Rejection{Reason: rejection.HasData, Member: uint64(who.ID), MemberName: who.Name}
 		text := fmt.Sprintf("pontoon: member %v %s has this peer URL and data already: bring its data "+
-			"directory back, or remove the member first", who.ID, who.Name)
+			"directory back, or remove the member first with pontoon node decommission %[1]v --lost", who.ID, who.Name)
 		return nil, rejection.Status(codes.FailedPrecondition, rejection.New(reason, text))
 	}
 	out := &pontoonpb.Introduction{ClusterId: s.Self.WireID(), Layout: s.Self.Layout, Node: uint64(who.ID), MemberList: s.Members.Encoded()}
