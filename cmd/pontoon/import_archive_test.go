@@ -52,7 +52,7 @@ func TestImportReport(t *testing.T) {
 	r.does(0, "backup", "create", location)
 	r.says(`(?s)full.*config`, 0, "backup", "list", location)
 	r.says(`(?is)current at .*rebalancing settings \{"movesPerNode":7\}, 1 quota, 1 placement rule.*Not imported:.*backup schedule`, 0,
-		"import", location, "--data-dir", filepath.Join(tmp, "a"))
+		"import", location, "--node-labels=role=main", "--data-dir", filepath.Join(tmp, "a"))
 	r.says(`Not imported:\n  quotas`, 0,
 		"import", location, "--without-settings", "--data-dir", filepath.Join(tmp, "b"))
 	r.says(`in the future`, 1, "import", location, "--data-dir", filepath.Join(tmp, "c"),
