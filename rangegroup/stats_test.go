@@ -137,7 +137,7 @@ func TestCheckRepairsStats(t *testing.T) {
 	for range 2 {
 		x, err := w.h.engine.NewExport(r.id)
 		w.must(err)
-		_, err = hash(t.Context(), r, x, &hashed{waiters: 1})
+		_, err = hash(t.Context(), r, x, &hashed{waiters: 1, superseded: t.Context()})
 		x.Close()
 		w.must(err)
 		w.read(r, r.desc.Span, w.revision, nil)
