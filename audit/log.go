@@ -138,10 +138,11 @@ func (l *Log) Record(c Call) {
 		return
 	}
 	code, outcome := outcomeOf(c.Err)
-	var e entry
+	e := entry{class: traffic}
 	switch {
 	case outcome == Refused:
-		e.class, e.by = refusal, callerOf(&c)
+		e.class = refusal
+		e.by = callerOf(&c)
 	case isAdministrative(&c, outcome):
 		e.class = administrative
 	}
