@@ -258,8 +258,13 @@ func TestSlowDisk(t *testing.T) {
 		w.put("first")
 		time.Sleep(2 * gatherTime)
 		key := strings.Repeat("k", textMax)
+		queuedBytes := func() int {
+			w.ring.mu.Lock()
+			defer w.ring.mu.Unlock()
+			return w.ring.bytes
+		}
 		puts, begun := 0, time.Now()
-		for ; w.ring.bytes <= ringBytes/2; puts++ {
+		for ; queuedBytes() <= ringBytes/2; puts++ {
 			w.put(key)
 		}
 		w.refuse("u") // of the refused there are too many to be important
@@ -267,8 +272,8 @@ func TestSlowDisk(t *testing.T) {
 		for ; w.lost.Load() < 1+beyond; puts++ {
 			w.put(key)
 		}
-		if w.ring.bytes > ringBytes {
-			t.Errorf("the ring has %d bytes", w.ring.bytes)
+		if queued := queuedBytes(); queued > ringBytes {
+			t.Errorf("the ring has %d bytes", queued)
 		}
 		w.grant("mallory")
 		if took := time.Since(begun); took != 0 {
