@@ -91,6 +91,10 @@ test('the heat map has no gaps or zero bytes, and names the busiest prefix', asy
     ]),
     columns: [{ from_unix: '60', to_unix: '120' }],
     heat: [10, 0, 20, 0, 10, 0],
+    prefixes: [
+      { prefix: b64('/app/users/'), per_second: 30, share: 0.75 },
+      { prefix: b64('/app/jobs/'), per_second: 10, share: 0.25 },
+    ],
   }
   const page = await visit(t, 'heat', { 'pontoon/v1/heat': () => heat })
   await has(page.getByRole('table', { name: 'Busiest prefixes' }).locator('tbody tr').first(), '/app/users/', '30/s', '75%')
