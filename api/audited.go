@@ -35,7 +35,9 @@ func (svc *Services) record(ctx context.Context, method string, before auditedCl
 	if !svc.audit.Wants(&call) {
 		return
 	}
-	call.Address, call.User, call.Privileged = guard.Address(ctx), before.user, before.privileged
+	call.Address = guard.Address(ctx)
+	call.User = before.user
+	call.Privileged = before.privileged
 	// The node may have learned of the user or its role only during the call.
 	if call.User == "" {
 		call.User = svc.guard.User(ctx)

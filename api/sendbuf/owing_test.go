@@ -48,7 +48,7 @@ func TestOwingStreamOutlastsPause(t *testing.T) {
 	})
 }
 
-// A frozen client does not keep its memory from other connections for good. But it is not ended for its own streams.
+// A frozen client does not keep its memory from other connections permanently. But it is not ended for its own streams.
 func TestOwingStreamEndsOnlyForOtherConnection(t *testing.T) {
 	onBothServers(t, func(t *testing.T, u *Tracker, _ bool, dial func(int) pb.WatchClient) {
 		const half = 20 * mib // two exceed a user's share

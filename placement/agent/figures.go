@@ -84,7 +84,7 @@ func (g *growth) value() []byte {
 }
 
 // note takes what is used now. It returns true if there is a new sample. On another disk, with another
-// quota, or once the cost of deletion counts, the samples begin anew.
+// quota, or once the cost of deletion counts, the samples are reset.
 func (g *growth) note(now time.Time, capacity, used uint64) bool {
 	g.last = used
 	n := len(g.samples)

@@ -42,12 +42,17 @@ type backlog struct {
 // update takes a new measurement. last is the time of the last successful backup.
 func (b *backlog) update(last time.Time, rooms Rooms) {
 	if !last.Equal(b.last) {
-		b.last, b.base, b.started = last, b.started, nil
+		b.last = last
+		b.base = b.started
+		b.started = nil
 	}
 	if b.base == nil {
 		b.base = backup.Marks{}
 	}
-	b.latest, b.pressing, b.overdrawn, b.overrun = rooms, false, false, false
+	b.latest = rooms
+	b.pressing = false
+	b.overdrawn = false
+	b.overrun = false
 	for node, room := range rooms {
 		written := b.base.Since(node, room)
 		b.pressing = b.pressing || written > room.LeftBytes

@@ -34,8 +34,10 @@ func (t storeOnlyTransport) RoundTrip(req *http.Request) (*http.Response, error)
 		_ = resp.Body.Close()
 		return nil, err
 	}
+	foreignNotFound := notFound && !isErrorDocument(head)
 	// Some stores label every response as HTML, so the content decides.
-	if notFound && !isErrorDocument(head) || labeledAsPage && isHTML(http.DetectContentType(head)) {
+	isPage := labeledAsPage && isHTML(http.DetectContentType(head))
+	if foreignNotFound || isPage {
 		_ = resp.Body.Close()
 		return nil, fmt.Errorf("the response %q is not from an S3 service; check the endpoint, and any proxy in front of it", resp.Status)
 	}

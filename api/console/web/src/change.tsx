@@ -57,7 +57,7 @@ function usePreview(fields: string, look: () => Promise<Proposal> | undefined, w
 function useFocus() {
   const form = useRef<HTMLFormElement>(null)
   useLayoutEffect(() => {
-    // before a fast typist goes on
+    // A layout effect runs before the next keystroke.
     const opener = document.activeElement
     form.current?.querySelector<HTMLElement>('input, select, button')?.focus()
     return () => {

@@ -47,8 +47,11 @@ func FindFullQuotas(ctx context.Context, c *cli.Conn, span Span) FullQuotas {
 	plan, _ := c.QueryPlan(ctx, &pontoonpb.PlanQuery{Quotas: true})
 	for _, s := range plan.GetQuotas() {
 		q, ok, err := quota.Parse(s.GetQuota(), s.GetLimits())
+		if !ok || err != nil {
+			continue
+		}
 		level := quota.Level(s.GetFull())
-		if ok && err == nil && q.Span().Overlaps(keys) && level != quota.HasSpace {
+		if q.Span().Overlaps(keys) && level != quota.HasSpace {
 			description := fmt.Sprintf("%s (%s)", q.String(), cli.LimitsText(&q.Limits))
 			full[description] = quota.Full{Span: q.Span(), Level: level}
 		}

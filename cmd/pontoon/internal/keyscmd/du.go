@@ -134,7 +134,7 @@ func (s *directorySums) add(key []byte, valueBytes int) {
 }
 
 // childDirectory returns a key up to its next slash after a parent directory, or nil if there is none. As in ls, a
-// leading slash separates nothing.
+// leading slash is not a separator.
 func childDirectory(key []byte, parentLen int) []byte {
 	from := min(parentLen+1, len(key))
 	slash := bytes.IndexByte(key[from:], '/')

@@ -98,7 +98,10 @@ func (w *write) report(stdout io.Writer, c *bulk.Changes, applied bulk.Applied, 
 		Unchanged: c.Same, Skipped: c.Skipped, Extra: c.Extra, Conflicts: c.Differ + c.Newer + applied.Changed,
 	}
 	if w.DryRun {
-		r.Created, r.Replaced, r.Deleted, r.LeasedKeys = c.Create, c.Replace, c.Delete, c.LeasedDeletions
+		r.Created = c.Create
+		r.Replaced = c.Replace
+		r.Deleted = c.Delete
+		r.LeasedKeys = c.LeasedDeletions
 	}
 	conflicts := slices.Concat(applied.Conflicts, c.Conflicts)
 	for _, key := range conflicts[:min(len(conflicts), conflictsShown)] {
