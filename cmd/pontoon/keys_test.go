@@ -49,7 +49,6 @@ func TestKeys(t *testing.T) {
 		h.run(0, "keys du", `"" +4 +38 B\n/a/ +3 +27 B\n\(in no directory\) +1 +11 B\n`)
 		h.run(0, "keys du /a/", `/a/d/ +1 +9 B\n\(in no directory\) +2 +18 B\n`)
 		h.run(0, "keys dump /a/ --out $DIR/f", `Dumped 3 keys at revision \d+\.\n.*1 leased key`)
-		h.run(1, "keys dump /a/ --out $DIR", "not a regular file")
 
 		h.run(1, "keys load /b/ $DIR/f --yes", `line 1: the key "/a/1" lacks the prefix "/b/"`)
 		h.run(2, "keys load /b/ $DIR/f --rename-from /a/", "without a terminal")
@@ -90,11 +89,45 @@ func TestKeys(t *testing.T) {
 		last := h.put("/a0", "later")
 		h.must(h.cli.Compact(t.Context(), last))
 		h.run(1, fmt.Sprint("keys undo /a/ --yes --to ", first), fmt.Sprintf("the oldest is %d: .*backup restore", last))
-		h.run(1, fmt.Sprint("keys dump /a/ --out $DIR/f --revision ", first), "compacted.*snapshot save")
-		if kept, _ := os.ReadFile(filepath.Join(h.dir, "f")); strings.Count(string(kept), "\n") != 3 {
-			t.Errorf("a failed dump has replaced the file with %q", kept)
-		}
+		h.run(1, fmt.Sprint("keys dump /a/ --out $DIR/old --revision ", first), "compacted.*snapshot save")
 		h.addPlainUser().run(1, "keys du", "permission denied.*longer prefix")
+	})
+}
+
+func TestDumpKeepsExistingFile(t *testing.T) {
+	longtest.SlowUnderRace(t)
+	t.Parallel()
+	withTenantHost(t, "", func(h tenantHost) {
+		h.put("/a/1", "one")
+		h.writeFile("f", "earlier")
+		h.run(1, "keys dump /a/ --out $DIR/f", "f already exists: choose another path")
+		h.run(1, "keys dump /a/ --out $DIR", "already exists")
+		if kept, _ := os.ReadFile(filepath.Join(h.dir, "f")); string(kept) != "earlier" {
+			t.Errorf("the dump has replaced the file with %q", kept)
+		}
+		h.run(0, "keys dump /a/ --out $DIR/g", "Dumped 1 key")
+	})
+}
+
+func TestFailedDumpLeavesNothingToLoad(t *testing.T) {
+	longtest.SlowUnderRace(t)
+	t.Parallel()
+	withTenantHost(t, "", func(h tenantHost) {
+		compacted := fmt.Sprint("--revision=", h.put("/a/1", "one"))
+		h.must(h.cli.Compact(t.Context(), h.put("/a/1", "two")))
+
+		h.run(1, "keys dump /a/ --out $DIR/f "+compacted, "compacted")
+		if left, _ := os.ReadDir(h.dir); len(left) > 0 {
+			t.Errorf("a failed dump has left %v", left)
+		}
+
+		var failed, complete strings.Builder
+		h.keys("", &failed, "dump", "/a/", compacted)
+		h.writeFile("failed", failed.String())
+		h.run(1, "keys load /b/ $DIR/failed --rename-from /a/ --yes", "line 1: the dump has failed")
+		h.keys("", &complete, "dump", "/a/")
+		h.writeFile("complete", complete.String())
+		h.run(0, "keys load /b/ $DIR/complete --rename-from /a/ --yes", "Created 1 key")
 	})
 }
 

@@ -88,6 +88,9 @@ type inputLine struct {
 }
 
 func parseLine(text []byte) (entry bulk.Entry, err error) {
+	if string(text) == incompleteMark {
+		return entry, errors.New("the dump has failed here, so it may lack keys: dump them again")
+	}
 	if !utf8.Valid(text) {
 		return entry, errors.New("invalid UTF-8: save the file as UTF-8, and put binary data into keyBase64 or valueBase64")
 	}

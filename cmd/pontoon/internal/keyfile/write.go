@@ -73,3 +73,13 @@ func (w *Writer) Write(kv *mvccpb.KeyValue) error {
 	}
 	return w.encoder.Encode(&line)
 }
+
+// incompleteMark is the last line of a failed dump. It is not JSON, so that other tools fail on it too.
+const incompleteMark = "INCOMPLETE: pontoon keys dump has failed"
+
+// MarkIncomplete ends a file that lacks keys. Any number of whole lines would otherwise be a valid file, and a shell
+// keeps a redirected output even if the command fails.
+func MarkIncomplete(w io.Writer) error {
+	_, err := fmt.Fprintln(w, incompleteMark)
+	return err
+}

@@ -35,7 +35,9 @@ func newDumpCommand() *cobra.Command {
 		Short: "Write the keys of a prefix as JSON Lines",
 		Long: `Write the keys of a prefix, at one revision and in key order, with one JSON object on each line. A key or value
 that is not UTF-8 is in the field keyBase64 or valueBase64. The revision is printed to standard error. The prefix ""
-selects all keys. pontoon keys load reads this format.`,
+selects all keys. pontoon keys load reads this format.
+
+If the dump fails, standard output ends with a line that is not JSON, so that load and jq reject it.`,
 		Example: `  pontoon keys dump /app/ --out app.jsonl
   pontoon keys dump /app/ | jq -r .key`,
 		Args: cli.OneArg("a key prefix"),
@@ -46,14 +48,20 @@ selects all keys. pontoon keys load reads this format.`,
 			if cmd.Flags().Changed("out") && o.out == "" {
 				return &cli.UsageError{Err: errors.New(`invalid --out "": expected the file to write`)}
 			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, c *cli.Conn) error { return o.run(ctx, cmd, c) })
+			err := o.WithConn(cmd.Context(), func(ctx context.Context, c *cli.Conn) error { return o.run(ctx, cmd, c) })
+			stdout := cmd.OutOrStdout()
+			redirected := o.out == "" && !term.IsTerminal(stdout)
+			if err != nil && redirected {
+				_ = keyfile.MarkIncomplete(term.Raw(stdout)) // the output itself may be what has failed
+			}
+			return err
 		},
 	}
 	fs := cmd.Flags()
 	o.Register(fs)
 	o.register(cmd)
 	fs.Int64Var(&o.revision, "revision", 0, "revision to read (default: the current one)")
-	fs.StringVar(&o.out, "out", "", "write to this file, which appears only when it is complete (default: standard output)")
+	fs.StringVar(&o.out, "out", "", "write to this new file, which appears only when it is complete (default: standard output)")
 	cli.AliasFlag(cmd, "output", "out")
 	return cmd
 }
@@ -71,11 +79,11 @@ func (o *dumpOptions) run(ctx context.Context, cmd *cobra.Command, c *cli.Conn) 
 	dumpBuffered := func(w io.Writer) error {
 		buffered := bufio.NewWriterSize(w, 256<<10)
 		err := o.dump(ctx, c, scan, buffered, stderr)
-		return cmp.Or(err, buffered.Flush()) // even a failed dump ends with a whole line
+		return cmp.Or(err, buffered.Flush()) // also after a failure, whose mark needs a line of its own
 	}
 	switch {
 	case o.out != "":
-		err = replaceFile(o.out, dumpBuffered)
+		err = createFile(o.out, dumpBuffered)
 	case term.IsTerminal(stdout):
 		err = o.dump(ctx, c, scan, term.Unbroken(stdout), io.Discard) // progress would mix with the lines
 	default:
@@ -109,10 +117,10 @@ func (o *dumpOptions) dump(ctx context.Context, c *cli.Conn, scan bulk.Scan, out
 	})
 }
 
-// replaceFile writes a file that only its owner can read. An existing file stays until the new one is complete.
-func replaceFile(path string, write func(io.Writer) error) (err error) {
-	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
-		return fmt.Errorf("invalid --out %s: not a regular file; choose another path, or redirect standard output", path)
+// createFile writes a new file that only its owner can read. The file appears only when it is complete.
+func createFile(path string, write func(io.Writer) error) (err error) {
+	if err := checkAbsent(path); err != nil {
+		return err
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), ".pontoon-dump-*")
 	if err != nil {
@@ -130,5 +138,15 @@ func replaceFile(path string, write func(io.Writer) error) (err error) {
 	if err := errors.Join(f.Sync(), f.Close()); err != nil {
 		return fmt.Errorf("failed to write %s: %w", path, err)
 	}
+	if err := checkAbsent(path); err != nil { // another dump may have finished meanwhile
+		return err
+	}
 	return os.Rename(f.Name(), path)
+}
+
+func checkAbsent(path string) error {
+	if _, err := os.Lstat(path); err == nil {
+		return fmt.Errorf("%s already exists: choose another path, or remove the file", path)
+	}
+	return nil
 }

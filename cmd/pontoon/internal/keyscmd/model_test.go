@@ -335,7 +335,10 @@ func (m *model) scoped(keys map[string]value) map[string]value {
 func (m *model) dump(f fault) {
 	stdout, code := m.runUnder(f, m.command("dump"))
 	if code != 0 && (f == interruption || f == compaction) {
-		return // it has failed openly
+		if stdout != "" && !strings.HasSuffix("\n"+stdout, "\nINCOMPLETE: pontoon keys dump has failed\n") {
+			m.t.Errorf("seed %d: the output of a failed dump looks complete", m.seed)
+		}
+		return
 	}
 	got := map[string]value{}
 	for text := range strings.Lines(stdout) {
