@@ -448,13 +448,13 @@ func (t *table) Appended(s *Step) {
 	if h := s.prepares; h.logged() {
 		t.unsettled[h.Attempt] = h
 	}
-	if h := s.ends; h != nil && s.Fixed == 0 {
+	if h := s.ends; h != nil && s.decides != nil {
 		delete(t.unsettled, h.Attempt)
 	}
 }
 
-// Committed does the same for steps that have to be committed first. It reports whether a transaction has stopped
-// holding back claims.
+// Committed does the same for Resolves, which have to be committed first: see table.unsettled. It reports whether a
+// transaction has stopped holding back claims.
 func (p *Participant) Committed(s *Step) (settled bool) {
 	if s.Partial() {
 		s.continues.spanDeletion.sizer.committed = p.Clock.Now()
@@ -463,7 +463,7 @@ func (p *Participant) Committed(s *Step) (settled bool) {
 		o.committed = true
 	}
 	h := s.ends
-	if h == nil || s.Fixed == 0 || p.unsettled[h.Attempt] != h {
+	if h == nil || p.unsettled[h.Attempt] != h {
 		return false
 	}
 	delete(p.unsettled, h.Attempt)

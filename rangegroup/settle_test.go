@@ -1,0 +1,105 @@
+package rangegroup
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
+)
+
+// commitWithLockLeft commits a transaction at its anchor. Range 4 still has its lock on m.
+func (w *stepWorld) commitWithLockLeft() (revision int64) {
+	w.t.Helper()
+	anchor := w.prepared(3, 1, "a")
+	w.prepared(4, 1, "m")
+	return w.do(3, commitOf(1, anchor.Token)).(*pontoonpb.CommitReply).Revision
+}
+
+// resolveAtSuccessor deposes the leader of range 4 without telling it. Its successor resolves the transaction of
+// commitWithLockLeft. The anchor then forgets the outcome, so that it answers later queries with an abort.
+func (w *stepWorld) resolveAtSuccessor(revision int64) {
+	w.t.Helper()
+	sr := w.ranges[1]
+	w.elect(sr, 1-sr.real)
+	w.pump()
+	w.do(4, resolveOf(1, "m", revision))
+	w.do(3, &pontoonpb.ForgetRequest{Attempt: attempt(1), Anchor: ids.UserKey([]byte("a"))})
+	w.expect("ABORTED", w.do(3, queryOf(1, true)))
+}
+
+// A deposed leader has a Settle at its claim, while its successor resolves the lock. The old leader's log ends before
+// the successor's Resolve, so any index that it returned would let the reader miss the write. The reader has to retry,
+// whatever the anchor has told the old leader.
+func TestSettleAtDeposedLeaderIsRetried(t *testing.T) {
+	for _, arrives := range []string{"before the election", "after the election"} {
+		for _, told := range []string{"nothing", "commit", "abort"} {
+			t.Run(fmt.Sprintf("arrives %s, told %s", arrives, told), func(t *testing.T) {
+				w := newStepWorld(t)
+				old := w.ranges[1].leader()
+				revision := w.commitWithLockLeft()
+				request := settleOf(w.claim(4).Revision, "m")
+
+				var settle *pending
+				if arrives == "before the election" {
+					settle = w.begins(4, request)
+					w.resolveAtSuccessor(revision)
+				} else {
+					w.resolveAtSuccessor(revision)
+					settle = w.submitTo(old, request)
+				}
+				switch told {
+				case "commit":
+					w.submitTo(old, resolveOf(1, "m", revision))
+				case "abort":
+					w.submitTo(old, resolveOf(1, "m", 0))
+				}
+				w.pump()
+				if settle.answers > 0 && settle.err == nil {
+					t.Fatalf("the deposed leader has settled the lock: %v", settle.m)
+				}
+
+				w.learn(w.ranges[1], old)
+				w.pump()
+				if settle.answers != 1 || !errors.As(settle.err, new(*ids.NotLeaderError)) {
+					t.Fatalf("%d answers, error %v; want a redirection", settle.answers, settle.err)
+				}
+				if retry := w.claim(4); int64(retry.Safe()) < revision {
+					t.Errorf("the successor claims %+v, want revision %d", retry, revision)
+				}
+				if got, want := w.value(4, "m"), fmt.Sprint("t1@", revision); got != want {
+					t.Errorf("m is %s, want %s", got, want)
+				}
+			})
+		}
+	}
+}
+
+// A claim lists the locks of the moment when the sequencer's response arrives. By then, the leader may have been
+// deposed, and told that a forgotten commit was aborted.
+func TestLateClaimKeepsLockOfUncommittedAbort(t *testing.T) {
+	w := newStepWorld(t)
+	old, node := w.ranges[1].leader(), w.nodes[w.ranges[1].real]
+	revision := w.commitWithLockLeft()
+
+	var claim *Claim
+	old.inbox.push(event{confirm: &pipeline.Confirmation{Generation: 1, Done: func(c Claim, _ error) { claim = &c }}})
+	old.process()
+	node.exchange(10)
+	delayed := node.delivered
+	node.delivered = nil
+
+	w.resolveAtSuccessor(revision)
+	w.submitTo(old, resolveOf(1, "m", 0))
+	w.pump()
+	node.delivered = delayed
+	w.pump()
+	if claim == nil || int64(claim.Revision) < revision {
+		t.Fatalf("claim %+v, want one at revision %d", claim, revision)
+	}
+	if int64(claim.Safe()) >= revision {
+		t.Errorf("claim %+v covers the transaction at revision %d", claim, revision)
+	}
+}
