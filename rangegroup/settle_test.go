@@ -103,3 +103,46 @@ func TestLateClaimKeepsLockOfUncommittedAbort(t *testing.T) {
 		t.Errorf("claim %+v covers the transaction at revision %d", claim, revision)
 	}
 }
+
+// A Settle needs an exchange only if its revision is above the leader's claims.
+func TestSettleAtClaimNeedsNoExchange(t *testing.T) {
+	w := newStepWorld(t)
+	leader, node := w.ranges[1].leader(), w.nodes[w.ranges[1].real]
+	revision := w.commitWithLockLeft()
+	claimed := w.claim(4).Revision
+	w.do(4, resolveOf(1, "m", revision))
+	w.do(3, putOf("b", "x"))
+
+	for _, at := range []ids.Revision{claimed - 1, claimed} {
+		settle := w.start(4, settleOf(at, "m"))
+		leader.process()
+		reply := w.answered(settle).(*pontoonpb.SettleReply)
+		if reply.Index != leader.g.last() || len(node.joins) > 0 {
+			t.Errorf("at %d: %v after %d requests to the sequencer; want index %d, and none", at, reply, len(node.joins), leader.g.last())
+		}
+	}
+
+	settle := w.start(4, settleOf(claimed+1, "m"))
+	leader.process()
+	if settle.answers > 0 {
+		t.Fatalf("settled above the claim without an exchange: %v, error %v", settle.m, settle.err)
+	}
+	w.answeredBy(settle)
+}
+
+// A deposed leader may settle at its claim, because whatever its successor prepares commits above that.
+func TestDeposedLeaderSettlesAtItsClaim(t *testing.T) {
+	w := newStepWorld(t)
+	sr := w.ranges[1]
+	old := sr.leader()
+	w.do(3, putOf("b", "x"))
+	claimed := w.claim(4).Revision
+	w.elect(sr, 1-sr.real)
+	w.pump()
+	revision := w.commitWithLockLeft()
+
+	w.answeredBy(w.submitTo(old, settleOf(claimed, "m")))
+	if revision <= int64(claimed) {
+		t.Errorf("the transaction has committed at %d, but m was settled at %d", revision, claimed)
+	}
+}

@@ -541,7 +541,7 @@ func TestSettle(t *testing.T) {
 }
 
 // TestDeposedLeaderSettlesNothing: a leader that was deposed without knowing it does not know either what its
-// successor has prepared.
+// successor has prepared. So it settles nothing above its own claim, even if its node has seen a later revision.
 func TestDeposedLeaderSettlesNothing(t *testing.T) {
 	w := newStepWorld(t)
 	old := w.ranges[1].leader()
@@ -554,12 +554,14 @@ func TestDeposedLeaderSettlesNothing(t *testing.T) {
 	if len(c.Locked) != 1 || !old.believes() {
 		t.Fatal("not the case that was meant")
 	}
+	for _, n := range w.nodes {
+		n.seen = c.Revision
+	}
 	p := w.submitTo(old, settleOf(c.Revision, "m"))
 	w.pump()
 	if p.answers == 1 && p.err == nil {
 		t.Errorf("settled: %v", p.m)
 	}
-
 }
 
 // TestPrepareRegistersFirst: once a transaction is prepared, no older leader can claim anything.

@@ -55,10 +55,7 @@ type Get struct {
 // getsEach is how many cached reads one goroutine serves.
 const getsEach = 16
 
-var (
-	errLocked   = errors.New("a transaction has locked the key")
-	errPanicked = errors.New("the read has panicked")
-)
+var errPanicked = errors.New("the read has panicked")
 
 func isGet(req *pb.RangeRequest) bool { return len(req.RangeEnd) == 0 && !req.Serializable }
 
@@ -255,7 +252,7 @@ func (g *Get) read(gr *getRunner, claim *rangegroup.Claim) (resp *pb.RangeRespon
 		return nil, err
 	}
 	if locked, _ := lockedBelow(claim, []ids.Span{g.span}, at); len(locked) > 0 {
-		return nil, errLocked
+		return nil, &lockedError{route: g.route, leader: g.asked.Leader, claim: *claim}
 	}
 	// The wait may have ended because the replica was removed, and a new one may have taken its place.
 	if err := gr.ranges.WaitApplied(noWait, g.of.id, claim.Index); err != nil {
@@ -320,6 +317,7 @@ func (rd *reader) continueAfter(g *Get) (guesses int) {
 	rd.client.metrics.retries.Inc()
 	rd.t.attempts++
 	rd.t.retrying(*why)
+	rd.locked, _ = errors.AsType[*lockedError](*why)
 	if errors.Is(*why, errBehind) {
 		rd.lagging, rd.gaveUp = append(rd.lagging, g.of.id), 1
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -65,6 +67,61 @@ func TestReadMeetsLock(t *testing.T) {
 			})
 		})
 	}
+}
+
+// countClaims counts the claims that a node makes from now on.
+func countClaims(n *clienttest.Node) *atomic.Int32 {
+	synctest.Wait() // for the earlier claims, which have read the hook
+	claims := new(atomic.Int32)
+	n.OnConfirm = func() (<-chan struct{}, error) {
+		claims.Add(1)
+		return nil, nil
+	}
+	return claims
+}
+
+// A get of a local replica that meets a lock settles it at the claim that it has.
+func TestLockedGetKeepsItsClaim(t *testing.T) {
+	for _, id := range []ids.NodeID{leaderNode, followerNode} {
+		runGets(t, func(c *clienttest.Cluster) {
+			c.LockKey("a", 1, nil)
+			claims := countClaims(c.Nodes[leaderNode])
+			expectValue(t, c.Nodes[id], "a", "a")
+			if claims.Load() != 1 || len(c.Settles()) != 1 {
+				t.Errorf("node %v: %d claims and %d settles, want one of each", id, claims.Load(), len(c.Settles()))
+			}
+		})
+	}
+}
+
+// The index of a claim means nothing in the log of another range.
+func TestLockedGetDropsClaimOfOldRange(t *testing.T) {
+	runGets(t, func(c *clienttest.Cluster) {
+		c.Nodes[leaderNode].Put(t, "k", "k")
+		c.LockKey("k", 1, nil)
+		n, req := c.Nodes[followerNode], get("k")
+		first := make(chan *pb.RangeResponse, 1)
+		g := &router.Get{Done: func(resp *pb.RangeResponse) { first <- resp }}
+		if !g.Begin(context.Background(), n.Client, req) || <-first != nil {
+			t.Fatal("the get has not met the lock")
+		}
+
+		c.Split("b")
+		n.Client.Learn(c.Ranges()...)
+		right := c.Ranges()[slices.IndexFunc(c.Ranges(), func(d *ids.Descriptor) bool {
+			return d.Span.Contains(ids.UserKey(req.Key))
+		})]
+		c.Lead(right.ID, leaderNode)
+		c.LockKey("k", 1, nil) // the fake does not pass locks on
+		claims := countClaims(c.Nodes[leaderNode])
+		resp, err := n.Client.Read(g.Resume(context.Background()), req)
+		if err != nil || resp.Count != 1 {
+			t.Fatalf("%v, error %v", resp, err)
+		}
+		if settles := n.Calls(router.CallRange); claims.Load() != 1 || settles != 1 {
+			t.Errorf("the new range has got %d requests for claims and %d Settles, want one of each", claims.Load(), settles)
+		}
+	})
 }
 
 // One of two parts is locked. Only that part's range gets a Settle, for the locked keys, at the revision of

@@ -28,6 +28,7 @@ type reader struct {
 	reported   ids.Revision // the highest revision that this node had shown to clients when the read began
 	localTries int          // attempts of a serializable read with local claims
 	guess      int          // selects the probable leader of a range without a hint; see leaderTracker.of
+	locked     *lockedError // from a Get that has met a lock; nil once its claim has been used
 
 	routes   []*Route
 	tickets  []ticket
@@ -152,7 +153,7 @@ func (rd *reader) fail(r *Route, asked ids.NodeID, err error) error {
 	return err
 }
 
-// linearizable makes one attempt. It fetches new claims for all ranges, then reads every part at the lowest of their
+// linearizable makes one attempt. It gets claims for all ranges, then reads every part at the lowest of their
 // revisions.
 func (rd *reader) linearizable(attempt int) (*Route, ids.NodeID, error) {
 	client := rd.client
@@ -164,6 +165,9 @@ func (rd *reader) linearizable(attempt int) (*Route, ids.NodeID, error) {
 	rd.recheckLagging()
 	if len(rd.routes) == 1 && !rd.here(rd.routes[0]) {
 		return rd.forward(attempt)
+	}
+	if rd.reuseClaim() {
+		return rd.readAtClaims()
 	}
 	if err := rd.fetchClaims(attempt); err != nil {
 		return rd.failed, rd.asked, err

@@ -45,6 +45,28 @@ func lockedBelow(
 	return locked, after
 }
 
+// lockedError ends a Get that has met a lock. Its claim was made after the request began, so Read can continue with it.
+type lockedError struct {
+	route  *Route
+	leader ids.NodeID // the node that made the claim
+	claim  rangegroup.Claim
+}
+
+func (*lockedError) Error() string { return "a transaction has locked the key" }
+
+// reuseClaim takes over the claim of a Get that has met a lock, and reports whether it did. The claim is useless if the
+// key is in another range by now. It serves only one attempt, because a retry may have to ask another leader.
+func (rd *reader) reuseClaim() bool {
+	locked := rd.locked
+	rd.locked = nil
+	if locked == nil || locked.route != rd.routes[0] {
+		return false
+	}
+	rd.tickets = append(rd.tickets[:0], ticket{asked: locked.leader})
+	rd.claims = append(rd.claims[:0], locked.claim)
+	return true
+}
+
 // settlement is a Settle that is under way, with the leader's answer when it comes.
 type settlement struct {
 	client *Client

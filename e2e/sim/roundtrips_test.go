@@ -42,9 +42,13 @@ var roundTripLimits = []struct {
 	{"list of 4 ranges", trips{1, 1}, trips{2, 2}, trips{1, 1}, 1, (*traveller).list},
 	{"lease grant", trips{1, 2}, trips{2, 3}, trips{2, 3}, 0.5, (*traveller).grant},
 	{"keep-alive", trips{1, 2}, trips{1, 2}, trips{1, 2}, 1, (*traveller).keepAlive},
-	{"first leased put", trips{2, 3}, trips{4, 5}, trips{3, 4}, 0.5, (*traveller).leasedPut},
-	{"revoke", trips{2, 3}, trips{5, 6}, trips{4, 5}, 0.5, (*traveller).revoke},
+	{"first leased put", trips{2, 3}, trips{3, 4}, trips{3, 4}, 0.5, (*traveller).leasedPut},
+	{"revoke", trips{2, 3}, trips{4, 5}, trips{4, 5}, 0.5, (*traveller).revoke},
+	// If leaders are spread, the first node leads the record of these leases, and the second leads their key.
+	{"leased put, far key", trips{2, 3}, trips{5, 4}, trips{3, 4}, 0.5, (*traveller).leasedPutFar},
+	{"revoke, far key", trips{2, 3}, trips{5, 6}, trips{4, 5}, 0.5, (*traveller).revokeFar},
 	{"Txn of 2 ranges", trips{2, 3}, trips{4, 5}, trips{3, 4}, 0.5, (*traveller).txn},
+	{"Txn, then a get", trips{3, 5}, trips{7, 6}, trips{4, 6}, 1.5, (*traveller).txnAndGet},
 	{"put until its event", trips{1, 2}, trips{3, 4}, trips{2, 3}, 1, (*traveller).putAndAwaitEvent},
 }
 
@@ -151,6 +155,11 @@ func (c *Cluster) countTrips(i int) (counts []float64) {
 	defer cancel()
 	tr := &traveller{ctx: ctx, Client: c.Client(i, nil)}
 	defer func() { _ = tr.Close() }()
+	for sample := range tr.farLeases {
+		lease, err := tr.Grant(ctx, 600)
+		c.must(err)
+		tr.farLeases[sample] = lease.ID
+	}
 	rng := rand.New(rand.NewPCG(c.opt.Seed, 0))
 	for _, row := range roundTripLimits {
 		var took []time.Duration
@@ -177,6 +186,8 @@ type traveller struct {
 	rev    int64
 	leases [tripSamples]clientv3.LeaseID
 	events clientv3.WatchChan
+
+	farLeases [tripSamples]clientv3.LeaseID // for keys in the last range
 }
 
 func (tr *traveller) put() error {
@@ -228,8 +239,23 @@ func (tr *traveller) leasedPut() error {
 
 func (tr *traveller) revoke() error { return errorOf(tr.Revoke(tr.ctx, tr.leases[tr.sample])) }
 
+func (tr *traveller) leasedPutFar() error {
+	key := fmt.Sprint(Key(Keys-1), "/leased/", tr.sample)
+	return errorOf(tr.Put(tr.ctx, key, "v", clientv3.WithLease(tr.farLeases[tr.sample])))
+}
+
+func (tr *traveller) revokeFar() error { return errorOf(tr.Revoke(tr.ctx, tr.farLeases[tr.sample])) }
+
 func (tr *traveller) txn() error {
 	return errorOf(tr.Txn(tr.ctx).Then(clientv3.OpPut(Key(0), "v"), clientv3.OpPut(Key(Keys-1), "v")).Commit())
+}
+
+// txnAndGet reads the key outside the anchor's range, which is still locked when the Txn returns.
+func (tr *traveller) txnAndGet() error {
+	if err := tr.txn(); err != nil {
+		return err
+	}
+	return errorOf(tr.Get(tr.ctx, Key(Keys-1)))
 }
 
 // putAndAwaitEvent creates a watch of all ranges in the first sample, which the median ignores.

@@ -121,13 +121,22 @@ func (pl *Pipeline) confirm(done func(Claim, error)) {
 }
 
 // acceptSettle takes a Settle, which bypasses the queue.
+//
+// The leader must know every transaction that can commit at or below the Settle's revision. A claim at that revision
+// shows that it does, because no successor had registered by then. The claim may be old or unproven: the reader has
+// chosen its revision already, and only needs it to be final.
 func (pl *Pipeline) acceptSettle(p *Proposal, op *pontoonpb.SettleRequest) {
 	s := pl.txns.AddSettler(p.waitable(), op)
-	pl.confirm(func(_ Claim, err error) {
+	confirmed := func(_ Claim, err error) {
 		if pl.txns.Confirmed(s, err) {
 			pl.settle()
 		}
-	})
+	}
+	if ids.Revision(op.At) <= pl.txns.Claimed {
+		confirmed(Claim{}, nil)
+		return
+	}
+	pl.confirm(confirmed)
 }
 
 // settle responds to the Settles that are no longer blocked.

@@ -27,6 +27,8 @@ type Participant struct {
 	Deps
 	// Holder is this leader as of its last successful exchange. The pipeline sets it.
 	Holder exchange.Holder
+	// Claimed is the greatest revision at which the pipeline has made a claim. The pipeline sets it.
+	Claimed ids.Revision
 
 	id ids.RangeID
 	table

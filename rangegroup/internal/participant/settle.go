@@ -27,13 +27,13 @@ type Settler struct {
 	request  *Request
 	spans    []ids.Span
 	at       ids.Revision
-	proven   bool      // an exchange that began after its arrival has proven the leadership
+	proven   bool      // whatever a later leader prepares is known to commit above at
 	notified time.Time // when the leader last reported the transactions that block it
 	done     bool      // it has its response
 }
 
-// AddSettler takes a Settle. The caller must then confirm its leadership and call Confirmed, because a leader that
-// was superseded without noticing does not know what its successor has prepared.
+// AddSettler takes a Settle. The caller must call Confirmed once it has a claim at or above the Settle's revision,
+// because a leader that was superseded without noticing does not know what its successor has prepared.
 func (p *Participant) AddSettler(r *Request, op *pontoonpb.SettleRequest) *Settler {
 	s := &Settler{
 		request: r, spans: wire.SpansFromProto(op.Spans), at: ids.Revision(op.At), notified: r.Arrived.Add(settleDelay - settleRepeat),
