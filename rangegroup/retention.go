@@ -56,11 +56,16 @@ type seenFloor struct {
 // advance records the current floor. room is how many more bytes the node can take. expired is the greatest floor that has
 // expired, and settled the greatest that has expired or is at least readGrace old.
 func (fh *floorHistory) advance(now seenFloor, keep time.Duration, room int64) (expired, settled ids.Revision) {
-	if n := len(fh.recent); now.floor > fh.expired && (n == 0 || now.floor > fh.recent[n-1].floor) {
+	newest := fh.expired
+	if n := len(fh.recent); n > 0 {
+		newest = fh.recent[n-1].floor
+	}
+	if now.floor > newest {
 		fh.recent = append(fh.recent, now)
 	}
 	for len(fh.recent) > 0 && fh.recent[0].expires(now, keep, room) {
-		fh.expired, fh.recent = fh.recent[0].floor, fh.recent[1:]
+		fh.expired = fh.recent[0].floor
+		fh.recent = fh.recent[1:]
 	}
 	for _, f := range slices.Backward(fh.recent) {
 		if now.at-f.at >= readGrace {
@@ -71,7 +76,8 @@ func (fh *floorHistory) advance(now seenFloor, keep time.Duration, room int64) (
 }
 
 func (f seenFloor) expires(now seenFloor, keep time.Duration, room int64) bool {
-	age, written := now.at-f.at, int64(now.written-f.written)
+	age := now.at - f.at
+	written := int64(now.written - f.written)
 	if age >= readGrace && written >= room/roomDivisor {
 		return true // the node is running out of room
 	}
@@ -96,7 +102,11 @@ func (c *collector) collectable(expired, settled ids.Revision) (floor ids.Revisi
 		return r.behind(r.shared.Load(), settled) && r.raft().Role == multiraft.Leader
 	}
 	// Until an upgrade is finished, backups cannot hold history and rely on the retention time.
-	if settled == expired || c.h.keepFrom == nil || !c.h.seq.KeepsReplaced() || !slices.ContainsFunc(c.h.replicas.All(), waits) {
+	holdsKnown := c.h.keepFrom != nil && c.h.seq.KeepsReplaced()
+	if settled == expired || !holdsKnown {
+		return expired, false
+	}
+	if !slices.ContainsFunc(c.h.replicas.All(), waits) {
 		return expired, false
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, confirmTimeout)
@@ -122,7 +132,9 @@ func IsCollected(err error) bool {
 
 // retention returns how long compacted history is kept now, and whether its removal is urgent.
 func (c *collector) retention() (keep time.Duration, soon bool) {
-	if c.h.full != nil && c.h.full() || c.h.collecting.Load() > 0 {
+	full := c.h.full != nil && c.h.full()
+	clientWaits := c.h.collecting.Load() > 0
+	if full || clientWaits {
 		return min(fullRetention, c.h.cfg.Retention), true
 	}
 	return c.h.cfg.Retention, false
@@ -149,7 +161,9 @@ func (h *Host) AwaitCollected(ctx context.Context, floor ids.Revision) error {
 
 func (h *Host) owes(floor ids.Revision) bool {
 	for _, r := range h.replicas.All() {
-		if s := r.shared.Load(); r.behind(s, floor) || ids.Revision(r.load.collected.Load()) < s.gcFloor {
+		s := r.shared.Load()
+		collecting := ids.Revision(r.load.collected.Load()) < s.gcFloor
+		if r.behind(s, floor) || collecting {
 			return true
 		}
 	}
@@ -159,5 +173,6 @@ func (h *Host) owes(floor ids.Revision) bool {
 // behind reports whether the replica has versions that a physical floor would free.
 func (r *Replica) behind(s *shared, floor ids.Revision) bool {
 	newest := ids.Revision(r.load.maxRevision.Load())
-	return s.desc.Frozen == nil && newest > s.gcFloor && s.gcFloor < floor && ids.UserSpace.Covers(s.desc.Span)
+	canCollect := s.desc.Frozen == nil && ids.UserSpace.Covers(s.desc.Span)
+	return canCollect && newest > s.gcFloor && s.gcFloor < floor
 }

@@ -35,7 +35,10 @@ func EmptyAt(t *pontoonpb.AuthTenant) ids.Revision {
 // planPurges returns what the rebuilds of ranges have to delete. described has the report of each range, in the same order.
 func (r *run) planPurges(ctx context.Context, ranges []*Range, described []*pontoonpb.RecoveredRange) (map[ids.RangeID][]purge, error) {
 	mayLag := func(g *Range) bool {
-		return g != r.Placement && isUser(g) && (g.Survivor.Quarantined || !r.hasEverything(g))
+		if g == r.Placement || !isUser(g) {
+			return false
+		}
+		return g.Survivor.Quarantined || !r.hasEverything(g)
 	}
 	if !slices.ContainsFunc(ranges, mayLag) {
 		return nil, nil
@@ -58,7 +61,9 @@ func (r *run) planPurges(ctx context.Context, ranges []*Range, described []*pont
 				continue
 			}
 			keys = keys.Intersect(g.Span)
-			switch empty, start := EmptyAt(t), ids.Revision(t.Start); {
+			empty := EmptyAt(t)
+			start := ids.Revision(t.Start)
+			switch {
 			case empty > proof, empty > 0 && unreliable:
 				purges[g.ID] = append(purges[g.ID], purge{keys, empty})
 			case empty == 0 && start > proof:
@@ -66,7 +71,8 @@ func (r *run) planPurges(ctx context.Context, ranges []*Range, described []*pont
 				unsure = append(unsure, tenancy.Label(t))
 			}
 		}
-		if node := g.Survivor.Node; len(purges[g.ID]) > 0 && !r.reports[node].HasMarks {
+		node := g.Survivor.Node
+		if len(purges[g.ID]) > 0 && !r.reports[node].HasMarks {
 			return nil, r.refuseRelease(node)
 		}
 	}

@@ -29,7 +29,8 @@ func newPipeline(d *Deps, o Owner, id ids.RangeID, term, last, proven uint64) *P
 	pl.unproven.pl = pl
 	pl.queue = queue{deps: d, owner: o, fetcher: &pl.fetcher}
 	pl.worker = worker{Owner: o}
-	pl.fetcher.pl, pl.fetcher.table = pl, prefetch.Table{Engine: d.Engine, Disk: d.Disk, Memory: d.Memory, Range: id}
+	pl.fetcher.pl = pl
+	pl.fetcher.table = prefetch.Table{Engine: d.Engine, Disk: d.Disk, Memory: d.Memory, Range: id}
 	shared := &leasestate.Deps{Queue: &pl.queue, Worker: &pl.worker, Clock: nodeClock{d}, Service: leaseService{d}}
 	pl.records = leasestate.NewRecords(shared, id, term)
 	pl.leases = leasestate.NewAttachments(shared.Service, pl.overlay.Attachments)
@@ -68,7 +69,9 @@ func (pl *Pipeline) Ready() bool { return pl.ready }
 // Renew returns the next pipeline of the same term, after a split or a merge. This one must be stopped.
 func (pl *Pipeline) Renew() (*Pipeline, error) {
 	next := newPipeline(pl.deps, pl.owner, pl.id, pl.term, pl.last, pl.proven)
-	next.registered, next.lastRev, next.logged = pl.registered, pl.lastRev, pl.logged
+	next.registered = pl.registered
+	next.lastRev = pl.lastRev
+	next.logged = pl.logged
 	if !pl.ready {
 		return next, nil // entries of earlier leaders are still to be applied
 	}
@@ -129,17 +132,19 @@ func (pl *Pipeline) Applied(index uint64, deleted []storage.SpanDeleted) {
 
 // Gather returns how many new requests must arrive before it is worth scheduling the worker. 0 means any.
 func (pl *Pipeline) Gather() int {
-	switch k, rest := pl.urgent(), pl.gather.missing(pl); {
+	urgent := pl.urgent()
+	missing := pl.gather.missing(pl)
+	switch {
 	case !pl.ready, pl.deps.Disk.Cold(): // cold reads should overlap the batches in flight
 		return 0
-	case rest > 0:
-		return rest
+	case missing > 0:
+		return missing
 	case pl.queue.len() == 0 && pl.deps.Pace.Interval() > 0:
 		return 0 // the first request starts a batch, or sets the window's timer
 	case len(pl.batches) >= batchesMax:
 		return math.MaxInt
-	case k > 0:
-		return max(0, pl.deps.BatchMin[k]-pl.queue.len())
+	case urgent > 0:
+		return max(0, pl.deps.BatchMin[urgent]-pl.queue.len())
 	}
 	return 0
 }
@@ -166,8 +171,13 @@ func (pl *Pipeline) Idle() bool {
 // MaySleep reports whether at most claims and proofs are in flight. They need no Raft message, or wake the group
 // themselves, and each schedules the worker when it can continue.
 func (pl *Pipeline) MaySleep() bool {
-	return pl.queue.len() == 0 && !pl.Busy() && !pl.txns.HasSettlers() && (pl.txns.Quiet() || pl.txns.Dormant(pl.deps.Now())) &&
-		pl.leaseWaits.Quiet() && (pl.registered || pl.records.Len() == 0) && pl.fetcher.carriers.Len() == 0
+	hasRequests := pl.queue.len() > 0 || pl.Busy() || pl.fetcher.carriers.Len() > 0
+	if hasRequests || pl.txns.HasSettlers() {
+		return false
+	}
+	txnsAtRest := pl.txns.Quiet() || pl.txns.Dormant(pl.deps.Now())
+	mustRegister := !pl.registered && pl.records.Len() > 0 // lease timers start only then
+	return txnsAtRest && pl.leaseWaits.Quiet() && !mustRegister
 }
 
 // InDoubt is an appended batch whose leader lost its term before it learned of the commit. The batch took effect if
