@@ -161,9 +161,7 @@ func (t *createdTenant) Print(w io.Writer, _ bool) error {
 // connectFlags returns etcdctl's flags for the tenant. A client needs only two endpoints, and watches cost less on few
 // nodes, so it picks a pair by a hash of the tenant's name.
 func (t *createdTenant) connectFlags() string {
-	secure := slices.DeleteFunc(slices.Clone(t.Endpoints), func(url string) bool {
-		return !strings.HasPrefix(url, "https:") && !strings.HasPrefix(url, "unixs:")
-	})
+	secure := secureURLs(t.Endpoints)
 	urls, login := t.Endpoints, "--user "+t.User
 	if t.Certificate {
 		urls, login = []string{"https://HOST:PORT"}, fmt.Sprintf("--cert %[1]s.crt --key %[1]s.key", t.User)
@@ -179,6 +177,13 @@ func (t *createdTenant) connectFlags() string {
 		urls = []string{urls[first], urls[(first+n/2)%n]}
 	}
 	return "--endpoints " + strings.Join(urls, ",") + " " + login
+}
+
+// secureURLs returns the URLs that use TLS.
+func secureURLs(urls []string) []string {
+	return slices.DeleteFunc(slices.Clone(urls), func(url string) bool {
+		return !strings.HasPrefix(url, "https:") && !strings.HasPrefix(url, "unixs:")
+	})
 }
 
 func newTenantDeleteCommand() *cobra.Command {

@@ -49,8 +49,10 @@ only counted; pontoon tenant show NAME tells whether one is retired.`,
 func newTenantShowCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
-		Use:               "show TENANT",
-		Short:             "Show a tenant's users, history, usage and adoptions",
+		Use:   "show TENANT",
+		Short: "Show a tenant's users, history, usage, adoptions and endpoints",
+		Long: `Show a tenant's users, history, usage and adoptions. If placement rules keep its keys on some nodes, it prints their
+endpoints, and otherwise the commands that set such a rule. Any other endpoint works too, but forwards the requests.`,
 		Example:           "  pontoon tenant show blue",
 		Args:              cli.OneArg("a tenant"),
 		ValidArgsFunction: cli.NoFile,
@@ -58,13 +60,7 @@ func newTenantShowCommand() *cobra.Command {
 			if args[0] == "" {
 				return &cli.UsageError{Err: errors.New("expected a tenant; see pontoon tenant list")}
 			}
-			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-				l, err := listTenants(ctx, a, args[0])
-				if err != nil {
-					return nil, err
-				}
-				return &tenantDetails{l.Tenants[0], l.Notes}, nil
-			})
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) { return showTenant(ctx, a, args[0]) })
 		},
 	}
 	o.Register(cmd)
@@ -90,6 +86,7 @@ type tenantView struct {
 	// UnavailableRanges have keys of the tenant, and no quorum or no leader.
 	UnavailableRanges []uint64 `json:"unavailableRanges,omitempty"`
 
+	record    *pontoonpb.AuthTenant
 	adoptions []string
 }
 
@@ -103,7 +100,7 @@ func listTenants(ctx context.Context, a *cli.Conn, only string) (*tenantTable, e
 		v := tenantView{
 			Name: s.Label, Prefix: escapedPrefix(s.Tenant.GetPrefix()), State: tenantState(s), Users: append([]string{}, s.Users...),
 			Start: s.Tenant.GetStart(), Floor: s.Floor, Limits: tenancy.LimitsFromProto(s.Limits), Adoptions: map[string]string{},
-			UnavailableRanges: s.UnavailableRanges,
+			UnavailableRanges: s.UnavailableRanges, record: s.Tenant,
 			Used: quota.Limits{
 				Bytes: -1, Keys: -1, Leases: s.Leases, Writes: int64(s.Load.GetWrites() + 0.5), Reads: int64(s.Load.GetReads() + 0.5),
 				Watchers: s.Load.GetWatchers(), Connections: s.Load.GetConnections(),
@@ -175,7 +172,22 @@ func (l *tenantTable) Print(w io.Writer, wide bool) error {
 // tenantDetails is the output of tenant show.
 type tenantDetails struct {
 	tenantView
-	Notes []string `json:"warnings,omitempty"`
+	Placement *tenantPlacement `json:"placement"`
+	Notes     []string         `json:"warnings,omitempty"`
+}
+
+func showTenant(ctx context.Context, a *cli.Conn, name string) (*tenantDetails, error) {
+	list, err := listTenants(ctx, a, name)
+	if err != nil {
+		return nil, err
+	}
+	d := &tenantDetails{tenantView: list.Tenants[0], Notes: list.Notes}
+	d.Placement, err = getTenantPlacement(ctx, a, d.record)
+	if err != nil {
+		d.Placement = newTenantPlacement(placedUnknown)
+		d.Notes = append(d.Notes, "failed to find the nodes with its keys: "+cli.Plain(err))
+	}
+	return d, nil
 }
 
 func (d *tenantDetails) Warnings() []string { return d.Notes }
@@ -194,8 +206,18 @@ func (d *tenantDetails) Print(w io.Writer, _ bool) error {
 		{"Writes/s", usedCount(used.Writes, limits.Writes)}, {"Reads/s", usedCount(used.Reads, limits.Reads)},
 		{"Watchers", usedCount(used.Watchers, limits.Watchers)}, {"Connections", usedCount(used.Connections, limits.Connections)},
 		{"Adoptions", strings.Join(d.adoptions, ", ")},
+		{"Placement", d.Placement.State},
+		{"Nodes", d.Placement.nodesText()},
+		{"Endpoints", term.Printable(strings.Join(d.Placement.Endpoints, ","))},
 	} {
 		fmt.Fprintf(w, "%-13s %s\n", line[0]+":", cli.OrNone(line[1]))
+	}
+	if len(d.Placement.Advice) > 0 {
+		fmt.Fprintln(w)
+	}
+	printLines(w, d.Placement.Advice...)
+	for _, command := range d.Placement.Commands {
+		fmt.Fprintln(term.Unbroken(w), "  "+command) // a line break would split the pasted command
 	}
 	return nil
 }
