@@ -7,7 +7,7 @@ import (
 )
 
 func TestAppsVerdicts(t *testing.T) {
-	o, cell := defaults(mode{name: "apps"}), appCell{"create", 16}
+	o, cell := optionsOf(t, "apps"), appCell{"create", 16}
 	withCPU := func(cpu float64) appSample { return appSample{rate: 1000, appCosts: appCosts{cpu: cpu}} }
 	for missed, split := range map[string]appSample{
 		"": withCPU(250),

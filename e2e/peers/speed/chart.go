@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"html"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -36,36 +38,29 @@ const (
 	centered = `text-anchor="middle"`
 )
 
-// chartPoint places a figure in the chart.
+// chartPoint places a figure's rate in the chart.
 type chartPoint struct {
-	Work       string // the title of its panel
-	Nodes      int    // of the Pontoon cluster
-	Theirs     string // what the line of etcd stands for
-	Conditions string
+	Work string // the title of its panel
+	Etcd bool
+	// The rate is the total of a number of separate clusters, of which each has Nodes. The chart shows their mean.
+	Nodes, Clusters int
+	Conditions      string
 }
 
-// addToChart labels a comparison with etcd for the chart. A workload without a title is left out.
-func (c *comparison) addToChart(f *figure, title string, ours cell, theirs string) {
-	if title == "" {
-		return
-	}
-	f.Chart = &chartPoint{
-		Work:       title,
-		Nodes:      ours.nodes,
-		Theirs:     theirs,
-		Conditions: c.conditions(ours.callers, len(f.A)),
-	}
+// chartPanel has the rates of one workload.
+type chartPanel struct {
+	title   string
+	pontoon map[int]float64 // by number of nodes
+	etcd    float64
 }
 
 // chart draws an SVG image with a panel for each workload. A panel has a bar for each size of Pontoon's cluster, and
 // etcd as a line.
 func chart(figures []*figure) ([]byte, error) {
-	panels, err := chartPanels(figures)
+	panels, conditions, err := chartPanels(figures)
 	if err != nil {
 		return nil, err
 	}
-	// The last point is the largest cluster. The smallest one may have been measured with fewer callers.
-	labels := panels[0][len(panels[0])-1].Chart
 	width := max(chartMinWidth, 2*chartMargin+len(panels)*panelWidth)
 	const title = "Operations per second, by number of nodes"
 
@@ -74,70 +69,79 @@ func chart(figures []*figure) ([]byte, error) {
 		`font-family="-apple-system, 'Segoe UI', Helvetica, Arial, sans-serif" font-size="13" fill="%s">`+"\n<title>%s</title>\n",
 		width, chartHeight, chartText, title)
 	c.text(chartMargin, 22, bold+` font-size="16"`, title)
-	c.legend(labels.Theirs)
-	for i, points := range panels {
-		c.panel(chartMargin+i*panelWidth, points)
+	c.legend()
+	for i, p := range panels {
+		c.panel(chartMargin+i*panelWidth, p)
 	}
-	c.text(chartMargin, chartHeight-8, `font-size="12"`, labels.Conditions)
+	c.text(chartMargin, chartHeight-8, `font-size="12"`, conditions)
 	c.WriteString("</svg>\n")
 	return []byte(c.String()), nil
 }
 
-// chartPanels groups the figures that belong in the chart by their workload.
-func chartPanels(figures []*figure) ([][]*figure, error) {
-	var panels [][]*figure
+// chartPanels groups the figures that belong in the chart by their workload. Of several for one bar, the last is drawn.
+func chartPanels(figures []*figure) (panels []*chartPanel, conditions string, err error) {
 	for _, f := range figures {
 		if f.Chart == nil {
 			continue
 		}
 		if f.Invalid != "" {
-			return nil, fmt.Errorf("failed to draw the chart: %s does not count: %s", f.Name, f.Invalid)
+			return nil, "", fmt.Errorf("failed to draw the chart: %s does not count: %s", f.Name, f.Invalid)
 		}
-		sameWork := func(points []*figure) bool { return points[0].Chart.Work == f.Chart.Work }
-		if i := slices.IndexFunc(panels, sameWork); i >= 0 {
-			panels[i] = append(panels[i], f)
+		conditions = cmp.Or(conditions, f.Chart.Conditions)
+		if f.Chart.Conditions != conditions {
+			return nil, "", fmt.Errorf("failed to draw the chart: %s was measured with %q, and others with %q",
+				f.Name, f.Chart.Conditions, conditions)
+		}
+		at := slices.IndexFunc(panels, func(p *chartPanel) bool { return p.title == f.Chart.Work })
+		if at < 0 {
+			at = len(panels)
+			panels = append(panels, &chartPanel{title: f.Chart.Work, pontoon: map[int]float64{}})
+		}
+		rate := median(f.A) / float64(f.Chart.Clusters)
+		if f.Chart.Etcd {
+			panels[at].etcd = rate
 		} else {
-			panels = append(panels, []*figure{f})
+			panels[at].pontoon[f.Chart.Nodes] = rate
 		}
 	}
-	if len(panels) == 0 {
-		return nil, errors.New("failed to draw the chart: expected results of scale or separate, with etcd")
+	incomplete := func(p *chartPanel) bool { return p.etcd == 0 || len(p.pontoon) == 0 }
+	if len(panels) == 0 || slices.ContainsFunc(panels, incomplete) {
+		return nil, "", errors.New("failed to draw the chart: expected results of the mode scale, with Pontoon and etcd for each workload")
 	}
-	return panels, nil
+	return panels, conditions, nil
 }
 
 // canvas collects the elements of a chart.
 type canvas struct{ strings.Builder }
 
-func (c *canvas) legend(theirs string) {
+func (c *canvas) legend() {
 	const baseline = 47
 	const etcdLeft = chartMargin + 110
 	c.bar(chartMargin, baseline, legendWidth, 10)
 	c.text(chartMargin+legendWidth+6, baseline, "", "Pontoon")
 	c.etcdLine(etcdLeft, baseline-5, legendWidth)
-	c.text(etcdLeft+legendWidth+6, baseline, "", theirs)
+	c.text(etcdLeft+legendWidth+6, baseline, "", "etcd, 3 members")
 }
 
 // panel draws one workload. Each panel has its own scale, which starts at zero.
-func (c *canvas) panel(left int, points []*figure) {
-	etcd := median(points[0].B)
-	highest := max(etcd, 1)
-	for _, f := range points {
-		highest = max(highest, median(f.A))
+func (c *canvas) panel(left int, p *chartPanel) {
+	highest := p.etcd
+	for _, rate := range p.pontoon {
+		highest = max(highest, rate)
 	}
 	heightOf := func(rate float64) int { return int(plotHeight * rate / highest) }
 
-	c.text(left, plotBottom-plotHeight-30, "", fmt.Sprintf("%s (etcd: %.0f)", points[0].Chart.Work, etcd))
+	c.text(left, plotBottom-plotHeight-30, "", fmt.Sprintf("%s (etcd: %.0f)", p.title, p.etcd))
 	const plotWidth = panelWidth - panelGap
-	slot := plotWidth / len(points)
-	for i, f := range points {
+	slot := plotWidth / len(p.pontoon)
+	for i, nodes := range slices.Sorted(maps.Keys(p.pontoon)) {
 		center := left + i*slot + slot/2
-		rate := median(f.A)
+		rate := p.pontoon[nodes]
 		c.bar(center-barWidth/2, plotBottom, barWidth, heightOf(rate))
 		c.text(center, plotBottom-heightOf(rate)-5, bold+" "+centered, fmt.Sprintf("%.0f", rate))
-		c.text(center, plotBottom+16, centered, fmt.Sprintf("%d nodes", f.Chart.Nodes))
+		c.text(center, plotBottom+16, centered, fmt.Sprintf("%d nodes", nodes))
 	}
-	c.etcdLine(left, plotBottom-heightOf(etcd), plotWidth)
+	c.etcdLine(left, plotBottom-heightOf(p.etcd), plotWidth)
 }
 
 func (c *canvas) text(x, y int, attributes, text string) {

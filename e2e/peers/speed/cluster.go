@@ -24,7 +24,7 @@ import (
 type cluster struct {
 	*proc.Cluster
 	bin, dir  string
-	clients   []*clientv3.Client // one for each initial node
+	clients   []*clientv3.Client // one for each initial node, and for those of growTo
 	stopLinks func()
 	// recordSize keeps the size of a Pontoon cluster for the table. Only its first call counts.
 	recordSize func()

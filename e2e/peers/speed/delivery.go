@@ -44,12 +44,13 @@ func watches(o *options) (figures []*figure, err error) {
 
 // liveWatchers finds the peak rate of watched updates on throttled nodes, and measures delivery at half of it.
 func (o *options) liveWatchers(groups cgroups, ranges int) []*figure {
-	t := must(o.startThrottled(groups, setup{store: "pontoon", nodes: o.nodes, ranges: ranges}, o.nodes))
+	name := fmt.Sprintf("%d nodes with %d ranges", o.nodes, ranges)
+	t := must(o.startThrottled(groups, setup{name: name, store: "pontoon", nodes: o.nodes, ranges: ranges}))
 	defer t.stop()
 	watched := newAudience(kubeWatchers, loadPrefix)
 	puts, watchers := watched[0], watched[0].watchers
 	t.preload(max(o.keys, lateRevisions), func(i int) string { return o.distribution.key(i % o.keys) }, puts.put)
-	updates := job{request: puts.put, key: o.distribution.among(o.keys), watched: watched}
+	updates := job{request: puts.put, key: o.distribution.among(o.keys)}
 	watched.start(t.cluster)
 	for _, w := range watchers {
 		defer w.stop()
@@ -57,7 +58,7 @@ func (o *options) liveWatchers(groups cgroups, ranges int) []*figure {
 	t.throttle()
 	full := t.phase(updates, o.clients*o.nodes)
 	t.traffic.begin(full, o.warm)
-	t.settle(time.Now())
+	t.settle(time.Now(), &full.done)
 	peak := t.measure("peak of watched updates", full, watched)
 	if peak.perSecond == 0 {
 		return []*figure{{

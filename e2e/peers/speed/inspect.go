@@ -13,9 +13,11 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/proc"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -29,41 +31,52 @@ func (c *cluster) admin() pontoonpb.AdminClient {
 	return pontoonpb.NewAdminClient(c.client(0).ActiveConnection())
 }
 
-// settle waits under the current load until no range or leader has changed for -rest, or until -wait has passed since
-// began. It returns the time from began to the last change.
-func (t *throttled) settle(began time.Time) time.Duration {
-	if t.store == "etcd" {
-		return 0
+// settle waits until no range or leader has changed for -rest, or until -wait has passed since began. done counts the
+// requests of the current load.
+func (t *throttled) settle(began time.Time, done *atomic.Int64) {
+	if t.store == "etcd" || t.o.wait == 0 {
+		return
 	}
 	ctx, cancel := context.WithDeadline(t.ctx, began.Add(t.o.wait))
 	defer cancel()
-	p, previous, changed := t.traffic.current.Load(), "", time.Now()
-	for done, polled := p.done.Load(), changed; ctx.Err() == nil; {
+	previous := ""
+	changed := time.Now()
+	polled := changed
+	doneBefore := done.Load()
+	for {
 		state, summary := t.layout(ctx)
 		if ctx.Err() != nil {
-			break
+			t.logf("placement was not seen to rest within -wait; its last change was after %.0f s", changed.Sub(began).Seconds())
+			return
 		}
 		if state == "" || state != previous {
-			previous, changed = state, time.Now()
-			t.logf("after %.0f s, at %.0f/s: %s",
-				time.Since(began).Seconds(), float64(p.done.Load()-done)/time.Since(polled).Seconds(), summary)
+			previous = state
+			changed = time.Now()
+			rate := float64(done.Load()-doneBefore) / time.Since(polled).Seconds()
+			t.logf("after %.0f s, at %.0f/s: %s", time.Since(began).Seconds(), rate, summary)
 		} else if time.Since(changed) >= t.o.rest {
-			break
+			t.logf("placement rests; its last change was after %.0f s", changed.Sub(began).Seconds())
+			return
 		}
-		done, polled = p.done.Load(), time.Now()
-		time.Sleep(min(settlePoll, t.o.wait-time.Since(began)))
+		doneBefore = done.Load()
+		polled = time.Now()
+		clock.Sleep(ctx, settlePoll)
 	}
-	return changed.Sub(began)
 }
 
-// layout describes the ranges. The state changes with any split, merge, move or new leader, and is empty while it
-// is unknown or a replica is moving.
+// layout describes the ranges. The state changes with any split, merge, move, new leader or new sequencer, and is
+// empty while it is unknown or a replica is moving.
 func (b *bench) layout(ctx context.Context) (state, summary string) {
 	resp, err := b.admin().RangeList(ctx, &pontoonpb.RangeListRequest{})
 	if err != nil {
 		return "", fmt.Sprint("failed to list the ranges: ", err)
 	}
+	status, err := b.client(0).Status(ctx, b.Nodes[0].Client)
+	if err != nil {
+		return "", fmt.Sprint("failed to find the sequencer: ", err)
+	}
 	var all strings.Builder
+	fmt.Fprintln(&all, status.Leader)
 	var ranges int
 	led, held, stable := map[uint64]int{}, map[uint64]int{}, true
 	for _, r := range resp.Ranges {
@@ -87,22 +100,6 @@ func (b *bench) layout(ctx context.Context) (state, summary string) {
 		return "", summary
 	}
 	return all.String(), summary
-}
-
-// slowNodes returns the reason for each node that placement considers too slow to lead.
-func (t *throttled) slowNodes() (reasons []string) {
-	ctx, cancel := context.WithTimeout(t.ctx, time.Minute)
-	defer cancel()
-	overview, err := t.admin().Overview(ctx, &pontoonpb.OverviewRequest{})
-	if err != nil {
-		return []string{fmt.Sprint("failed to get the cluster's status: ", err)}
-	}
-	for _, n := range overview.Nodes {
-		if n.Slow != "" {
-			reasons = append(reasons, n.Slow)
-		}
-	}
-	return reasons
 }
 
 // fetchAll returns each node's response to an HTTP request.
@@ -166,10 +163,8 @@ func (t *throttled) profile(work string, p *phase) (finish func()) {
 	before := t.scrape()
 	done := p.done.Load()
 	var wg sync.WaitGroup
-	var profiles [][]byte
-	wg.Go(func() {
-		profiles = t.fetch(fmt.Sprintf("/debug/pprof/profile?seconds=%.0f", max(1, t.o.duration(t.o.window()).Seconds())))
-	})
+	dir := filepath.Join(t.o.profile, fmt.Sprintf("%s-%s-%d", fileName(t.name), work, p.callers))
+	wg.Go(func() { t.saveProfiles(dir, t.o.duration(t.o.window())) })
 	return func() {
 		wg.Wait()
 		after := t.scrape()
@@ -185,13 +180,17 @@ func (t *throttled) profile(work string, p *phase) (finish func()) {
 				frames("raft"), frames("calls"), frames("bulk"), each("pontoon_raft_log_sync_duration_seconds_count"),
 				each("pontoon_exchange_sent_total"), 1000*sumOf(after, "pontoon_linger_seconds")/float64(len(after)))
 		}
-		name := strings.TrimSuffix(filepath.Base(t.dir), ".data")
-		dir := filepath.Join(t.o.profile, fmt.Sprintf("%s-%d-%s-%d", name, len(t.Nodes), work, p.callers))
-		check(os.MkdirAll(dir, 0o755))
-		for i, n := range t.Nodes {
-			for suffix, data := range map[string][]byte{".pprof": profiles[i], ".metrics": after[i], ".log": must(os.ReadFile(n.Log))} {
-				check(os.WriteFile(filepath.Join(dir, n.Name+suffix), data, 0o644))
-			}
+	}
+}
+
+// saveProfiles records a CPU profile of each node, and saves it with the node's metrics and log.
+func (t *throttled) saveProfiles(dir string, length time.Duration) {
+	profiles := t.fetch(fmt.Sprintf("/debug/pprof/profile?seconds=%.0f", max(1, length.Seconds())))
+	metrics := t.scrape()
+	check(os.MkdirAll(dir, 0o755))
+	for i, n := range t.Nodes {
+		for suffix, data := range map[string][]byte{".pprof": profiles[i], ".metrics": metrics[i], ".log": must(os.ReadFile(n.Log))} {
+			check(os.WriteFile(filepath.Join(dir, n.Name+suffix), data, 0o644))
 		}
 	}
 }

@@ -5,7 +5,8 @@
 //	go run ./speed distance -rtt 20ms    latency of each request, with a round trip between the nodes
 //	go run ./speed wide -nodes 6 -replicas 3
 //	                                     a mode with more nodes than replicas, against three etcd members
-//	go run ./speed readme -svg FILE      the README's figures as Markdown, and its chart
+//	go run ./speed readme                the README's table as Markdown
+//	go run ./speed scale -svg FILE       one cluster against separate ones, and the README's chart
 //
 // A mode fails if it misses a goal. Only results of one run are comparable: the stores take turns, and each
 // result is the median of the per-round ratios. If these vary too much, it reports the machine as too noisy.
@@ -34,7 +35,7 @@ type mode struct {
 }
 
 var modes = []mode{
-	{"readme", "the README's figures as Markdown, and with -svg its chart; takes 18 minutes, and needs root", 3, readme},
+	{"readme", "the figures of the README's table, as Markdown", 3, readme},
 	{"load", "throughput and CPU of puts and linearizable gets, with 1,000 clients and with one", 5, load},
 	{"rate", "CPU per put at 5,000 puts a second", 5, rate},
 	{"idle", "CPU of nodes without load", 5, idle},
@@ -58,9 +59,10 @@ var modes = []mode{
 	{"expiry", "puts while half of -size leases, with a TTL of -time, expire together", 1, expiry.mode},
 	{"watchcost", "memory of -size idle watchers; puts under a stalled watcher, and one that replays history", 1, watchCost.mode},
 	{"failover", "how long puts and gets pause when a node is killed, frozen or stopped", 3, failover.mode},
-	{"scale", "three nodes that grow to 12 under load, with a CPU quota each; needs root for cgroups", 3, scale},
-	{"separate", "one cluster that grows to nine such nodes, compared with three etcd clusters; needs root", 3, equalHardware},
-	{"watches", "event delay and catch-up on 12 such nodes, and watchers of twice -size keys that resume; needs root", 1, watches},
+	{"scale", "clusters that have grown under load, with a CPU quota for each node, and separate clusters; needs root", 1, scale},
+	{"tune", "a short form of scale with a layout made by hand, to compare CPU time and frames; needs root", 1, scale},
+	{"watches", "event delay and catch-up on 12 nodes with quotas, and watchers of twice -size keys that resume; needs root", 1, watches},
+	{"throughput", "puts, and gets of one key, by 1,000 callers of etcd's client on three nodes", 3, throughput},
 	{"contention", "Txns of skewed keys, on six nodes with 120 ranges and on three with 1,000", 3, contention},
 	{"overload", "how soon latency is normal after -time of overload by each kind of request, on six nodes", 1, overload},
 	{"floods", "the latency of -tenants while another floods six nodes, and is deleted with -size keys; needs root", 1, floods},
@@ -139,7 +141,7 @@ func run(args []string) error {
 	}
 	var figures []*figure
 	if o.from != "" {
-		figures, err = readFigures(o.from)
+		figures, err = combineFigures(strings.Split(o.from, ","))
 	} else if figures, err = o.runMode(m); m.name == "readme" {
 		return err // it prints and saves as it goes
 	}
@@ -179,6 +181,21 @@ func (o *options) write(figures []*figure) error {
 	return errors.Join(save(o.json, append(text, '\n'), err), save(o.svg, image, chartErr))
 }
 
+// combineFigures reads the files of several runs. A figure replaces an earlier one of the same name.
+func combineFigures(files []string) (all []*figure, err error) {
+	for _, file := range files {
+		figures, err := readFigures(file)
+		if err != nil {
+			return nil, err
+		}
+		for _, f := range figures {
+			all = slices.DeleteFunc(all, func(earlier *figure) bool { return earlier.Name == f.Name })
+			all = append(all, f)
+		}
+	}
+	return all, nil
+}
+
 // readFigures reads a file of -json.
 func readFigures(file string) (figures []*figure, err error) {
 	text, err := os.ReadFile(file)
@@ -189,10 +206,10 @@ func readFigures(file string) (figures []*figure, err error) {
 		return nil, fmt.Errorf("invalid %s: expected a file of -json: %w", file, err)
 	}
 	incomplete := func(f *figure) bool {
-		return f == nil || len(f.A)+len(f.B) == 0 || f.Chart != nil && (len(f.A) == 0 || len(f.A) != len(f.B))
+		return f == nil || len(f.A)+len(f.B) == 0 || f.Chart != nil && (len(f.A) == 0 || f.Chart.Clusters < 1)
 	}
 	if len(figures) == 0 || slices.ContainsFunc(figures, incomplete) {
-		return nil, fmt.Errorf("invalid %s: expected figures with values, and in the chart with both sides of each round", file)
+		return nil, fmt.Errorf("invalid %s: expected figures with values, as -json writes them", file)
 	}
 	return figures, nil
 }

@@ -23,13 +23,8 @@ type readmePart struct {
 	rows        []string // the figures' names, up to an optional colon
 }
 
-// readmeParts leaves out the store of 3 GB, which takes half an hour by itself.
+// readmeParts leaves out the store of 3 GB and the chart of the mode scale, which take half an hour or more each.
 var readmeParts = []readmePart{{
-	title: "Three, six and nine nodes", mode: "scale", rounds: 3,
-	flags:      "-nodes 3,6,9 -quota 12 -callers 1500 -only put,update,get-skew -reuse -skip-separate -wait 1m -time 8s",
-	quickFlags: "-wait 0 -time 500ms -warm 0 -callers 90 -keys 100",
-	rows:       []string{"put", "update", "get-skew"},
-}, {
 	title: "Cached reads of an apiserver", mode: "cached", rounds: 1,
 	quickFlags: "-time 500ms",
 	rows:       []string{"cached read, median"},
@@ -49,7 +44,7 @@ var readmeParts = []readmePart{{
 	rows: []string{"idle, leader"},
 }}
 
-// readmeRoundMax ends a part that hangs. The longest round takes five minutes.
+// readmeRoundMax ends a part that hangs.
 const readmeRoundMax = 8 * time.Minute
 
 // readme measures the README's figures. It prints and saves each part's at once, and so returns none. Missed goals do

@@ -1,196 +1,122 @@
 package main
 
 import (
-	"io"
-	"os"
-	"path/filepath"
+	"fmt"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 var (
-	etcdSetup  = setup{store: "etcd", nodes: 3, ranges: 1}
-	smallSetup = setup{store: "pontoon", nodes: 3, ranges: 1}
-	largeSetup = setup{store: "pontoon", nodes: 12, ranges: 1}
+	grownNine    = system{"pontoon", 9, grownLayout}
+	tenantNine   = system{"pontoon", 9, tenantLayout}
+	separateNine = system{"pontoon", 9, separateLayout}
+	etcdNine     = system{"etcd", 9, separateLayout}
+	oldNine      = system{"old", 9, grownLayout}
+
+	putLoad = scaleLoads[0]
 )
 
-// goodMatrix returns three rounds in which every goal is just reached.
-func goodMatrix() matrix {
-	m := matrix{}
-	for range 3 {
-		for _, w := range slices.Concat(scaleFamilies...) {
-			peak := 2001 * max(1, w.goal)
-			for s, rates := range map[setup]map[int]float64{
-				etcdSetup:  {120: 500, 600: 1000, 2400: 800},
-				smallSetup: {120: 1000, 600: 1500, 2400: 2000},
-				largeSetup: {120: 901, 2400: peak, overloaded: 0.71 * peak},
-			} {
-				for callers, rate := range rates {
-					m.add(cell{s, w.name, callers}, sample{perSecond: rate, usage: usage{1, 0.95, 0.5}})
-				}
-			}
+func resultsOf(t *testing.T, line string) *scaleResults {
+	return &scaleResults{o: optionsOf(t, line), windows: map[cell][]window{}}
+}
+
+// addPuts adds a window of puts for each rate.
+func (r *scaleResults) addPuts(s system, rates ...float64) {
+	for _, rate := range rates {
+		r.add(cell{s, putLoad, targetCallers}, window{perSecond: rate, cpu: 50, quota: 10, machine: 0.6, generator: 0.2})
+	}
+}
+
+func TestLineups(t *testing.T) {
+	for line, want := range map[string]string{
+		"scale":                                    "[[9 nodes 9 nodes, tenants 3x3 pontoon] [6 nodes] [3 nodes] [3x3 etcd]]",
+		"scale -only tenant-get -skip-etcd":        "[[9 nodes, tenants 3x3 pontoon]]",
+		"scale -nodes 3,4 -old FILE":               "[[4 nodes 4 nodes, -old] [3 nodes 3 nodes, -old]]",
+		"tune -nodes 3,6 -layout spread,reserved":  "[[6 nodes, spread 6 nodes, reserved 2x3 pontoon] [3 nodes]]",
+		"tune -old FILE -skip-separate -only put":  "[[9 nodes, spread 9 nodes, spread, -old]]",
+		"tune -nodes 4 -only tenant-put -old FILE": "[]",
+	} {
+		if got := fmt.Sprint(optionsOf(t, line).lineups()); got != want {
+			t.Errorf("%s: got %s, want %s", line, got, want)
 		}
 	}
-	return m
 }
 
-func noError(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-func scaleOptions(t *testing.T, args ...string) *options {
-	o, err := parseFlags(mode{name: "scale", rounds: 3}, args)
-	noError(t, err)
-	return o
-}
-
-// TestScaleVerdicts changes the samples of one cluster and workload in a matrix that reaches all goals.
 func TestScaleVerdicts(t *testing.T) {
-	slower := func(s *sample) { s.perSecond *= 0.95 }
 	for _, tc := range []struct {
 		name   string
-		cell   cell
-		rounds int
-		change func(*sample)
-		want   string // in the output; "": the run passes
+		system system
+		rounds int // the windows to change
+		change func(*window)
+		want   string // in the error or the table; "": the run passes
 	}{
-		{"one slow round", cell{largeSetup, "txn", 2400}, 1, slower, ""},
-		{"two slow rounds", cell{largeSetup, "txn", 2400}, 2, slower, "missed"},
-		{"few callers", cell{largeSetup, "tail", 120}, 2, slower, "missed"},
-		{"overload", cell{largeSetup, "page", overloaded}, 2, slower, "missed"},
-		{"a hot spot is not followed", cell{largeSetup, "moved", 2400}, 2, func(s *sample) { s.perSecond /= 2 }, "missed"},
-		{"the baseline peaks earlier", cell{smallSetup, "put", 600}, 2, func(s *sample) { s.perSecond = 2100 }, "missed"},
-		{"an outlier of the baseline", cell{smallSetup, "put", 600}, 1, func(s *sample) { s.perSecond = 9000 }, ""},
-		{"idle nodes", cell{largeSetup, "put", 2400}, 3, func(s *sample) { s.mean = 0.3 }, ""},
-		{"a gap in one round", cell{largeSetup, "watched", 2400}, 1, func(s *sample) { s.fault = "a gap" }, "a gap"},
-		{"a gap below the peak", cell{smallSetup, "watched", 600}, 1, func(s *sample) { s.fault = "a gap" }, "a gap"},
-		{"an election", cell{largeSetup, "put", overloaded}, 1, func(s *sample) { s.fault = "elections" }, "elections"},
+		{"one slow window", grownNine, 1, func(w *window) { w.perSecond = 100 }, ""},
+		{"two slow windows", grownNine, 2, func(w *window) { w.perSecond = 890 }, "shown: put@500: 9 nodes / 3x3 pontoon"},
+		{"slow tenants", tenantNine, 2, func(w *window) { w.perSecond = 890 }, "shown: tenant-put@500: 9 nodes, tenants / 3x3 pontoon"},
+		{"a fast etcd", etcdNine, 3, func(w *window) { w.perSecond = 460 }, "shown: put@500: 9 nodes / 3x3 etcd"},
+		{"a regression", oldNine, 2, func(w *window) { w.perSecond = 1000 }, "shown: put@500: 9 nodes / 9 nodes, -old"},
+		{"slow windows on a busy machine", grownNine, 2, func(w *window) { w.perSecond, w.machine = 100, 0.9 }, ""},
+		{"an always busy machine", grownNine, 3, func(w *window) { w.machine = 0.81 }, "the machine was 81% busy"},
+		{"a busy machine without quotas", grownNine, 3, func(w *window) { w.machine, w.quota = 1, 0 }, ""},
+		{"the generator limits the control", separateNine, 3, func(w *window) { w.generator = 0.81 }, "the generator used 81%"},
+		{"errors", grownNine, 3, func(w *window) { w.failed = 0.02 }, "2% of the requests failed"},
 	} {
-		m := goodMatrix()
-		for round := range tc.rounds {
-			tc.change(&m[tc.cell][round])
+		r := resultsOf(t, "scale")
+		for s, rate := range map[system]float64{grownNine: 901, oldNine: 901, separateNine: 1000, etcdNine: 450} {
+			r.addPuts(s, rate, rate, rate)
+		}
+		r.addPuts(tenantNine, 1000, 1000, 1000)
+		for i := range tc.rounds {
+			tc.change(&r.windows[cell{tc.system, putLoad, targetCallers}][i])
 		}
 		var out strings.Builder
-		err := judge(&out, newComparison(scaleOptions(t), m).figures(), false)
+		err := judge(&out, r.figures(), false)
+		fmt.Fprint(&out, err)
 		if (err == nil) != (tc.want == "") || !strings.Contains(out.String(), tc.want) {
-			t.Errorf("%s: %v, want %q in:\n%s", tc.name, err, tc.want, &out)
+			t.Errorf("%s: want %q in:\n%s", tc.name, tc.want, &out)
 		}
 	}
 }
 
-func TestSeparateVerdict(t *testing.T) {
-	for third, passes := range map[sample]bool{{perSecond: 390}: true, {perSecond: 410}: false, {perSecond: 390, fault: "a gap"}: false} {
-		c := newComparison(scaleOptions(t, "-nodes", "9", "-callers", "1500"), matrix{})
-		c.samples.add(cell{c.largest(), "put", 1500}, sample{perSecond: 2100})
-		for _, s := range c.separate() {
-			c.samples.add(cell{s, "put", 1500}, combined([]sample{{perSecond: 300}, {perSecond: 300}, third}))
-		}
-		figures := c.figures()
-		if err := judge(io.Discard, figures, false); (err == nil) != passes || len(figures) != 2 {
-			t.Errorf("with %.0f puts/s and the fault %q: %d figures, %v", third.perSecond, third.fault, len(figures), err)
+func TestEveryLayoutHasTheSameKeysPerNode(t *testing.T) {
+	for _, layout := range []string{grownLayout, spreadLayout, reservedLayout, tenantLayout, separateLayout} {
+		keys := slices.Concat(system{"pontoon", 9, layout}.partKeys(100)...)
+		if !slices.IsSorted(keys) || len(slices.Compact(keys)) != 900 {
+			t.Errorf("%s: want 900 ascending keys, got %q", layout, keys)
 		}
 	}
 }
 
-func TestCgroups(t *testing.T) {
-	for _, tc := range []struct {
-		file, text string // that the kernel provides
-		percent    float64
-		want       map[string]string // nil: an error
-	}{
-		{"cgroup.subtree_control", "cpuset cpu io", 10, map[string]string{"pontoon-speed-7/cpu.max": "1000 10000"}},
-		{"cgroup.subtree_control", "cpu", 8, map[string]string{"pontoon-speed-7/cpu.max": "1000 12500"}},
-		{"cgroup.subtree_control", "cpuset io", 10, nil},
-		{"cpu/cpu.cfs_quota_us", "-1", 25, map[string]string{
-			"cpu/pontoon-speed-7/cpu.cfs_quota_us": "2500", "cpu/pontoon-speed-7/cpu.cfs_period_us": "10000",
-			"cpu/pontoon-speed-7/cgroup.procs": "7",
-		}},
-		{"memory/tasks", "", 10, nil},
+func TestPlaceParts(t *testing.T) {
+	const sequencer = 1
+	for s, want := range map[system]string{
+		{"pontoon", 4, spreadLayout}:   "[{[0 1 2] 0} {[1 2 3] 1} {[2 3 0] 2} {[3 0 1] 3}]",
+		{"pontoon", 6, reservedLayout}: "[{[0 1 2] 0} {[0 1 2] 2} {[3 4 5] 3} {[3 4 5] 4} {[3 4 5] 5}]",
+		tenantNine:                     "[{[0 1 2] 0} {[3 4 5] 3} {[6 7 8] 6}]",
 	} {
-		mount := t.TempDir()
-		noError(t, os.MkdirAll(filepath.Dir(filepath.Join(mount, tc.file)), 0o700))
-		noError(t, os.WriteFile(filepath.Join(mount, tc.file), []byte(tc.text), 0o600))
-		h, err := findCgroups(mount)
-		if err == nil {
-			err = h.limit(7, tc.percent)
-		}
-		if (err != nil) != (tc.want == nil) {
-			t.Errorf("%s with %q: %v", tc.file, tc.text, err)
-		}
-		for file, want := range tc.want {
-			if got, _ := os.ReadFile(filepath.Join(mount, file)); string(got) != want {
-				t.Errorf("%s is %q, want %q", file, got, want)
-			}
+		parts := s.placeParts(sequencer)
+		if got := fmt.Sprint(parts); got != want || len(parts) != s.parts() {
+			t.Errorf("%v: got %s, want the %d parts %s", s, got, s.parts(), want)
 		}
 	}
 }
 
-func TestSaturatingCallers(t *testing.T) {
-	c := newComparison(scaleOptions(t), goodMatrix())
-	for s, want := range map[setup]int{etcdSetup: 600, smallSetup: 2400} {
-		if got := c.saturating(s, "put"); got != want {
-			t.Errorf("%v: %d callers, want %d", s, got, want)
-		}
+func TestDescribeLayout(t *testing.T) {
+	rangeOf := func(start, end string, leader, follower uint64) *pontoonpb.RangeInfo {
+		return &pontoonpb.RangeInfo{Leader: leader, Range: &pontoonpb.Descriptor{
+			Start:    ids.UserKey([]byte(start)),
+			End:      ids.UserKey([]byte(end)),
+			Replicas: []*pontoonpb.ReplicaDescriptor{{Node: leader}, {Node: follower}},
+		}}
 	}
-}
-
-// A measurement must see only the callers of its own phase, even if the previous one had more and slower requests.
-func TestPhasesDoNotOverlap(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		traffic := newTraffic()
-		defer traffic.stop()
-		var inFlight atomic.Int64
-		for _, callers := range []int{30, 3, 50} {
-			traffic.begin(&phase{callers: callers, conns: []*clientv3.Client{nil}, request: func(*caller) error {
-				n := inFlight.Add(1)
-				defer inFlight.Add(-1)
-				time.Sleep(time.Duration(n) * 100 * time.Millisecond)
-				return nil
-			}}, 0)
-			if synctest.Wait(); inFlight.Load() != int64(callers) {
-				t.Errorf("%d requests are in flight, want %d", inFlight.Load(), callers)
-			}
-		}
-	})
-}
-
-func TestWatcherChecks(t *testing.T) {
-	kv := func(key string, revision, version int64) *mvccpb.KeyValue {
-		return &mvccpb.KeyValue{Key: []byte(key), ModRevision: revision, Version: version, Value: []byte(loadValue)}
-	}
-	a10 := &clientv3.Event{Kv: kv("a", 10, 2), PrevKv: kv("a", 5, 1)}
-	b11 := &clientv3.Event{Kv: kv("b", 11, 1)}
-	a13 := &clientv3.Event{Kv: kv("a", 13, 3), PrevKv: a10.Kv}
-	acks := []ack{{revision: 5}, {revision: 10}, {revision: 11}, {revision: 13}}
-	for _, tc := range []struct {
-		events []*clientv3.Event
-		want   string // in the output; "": all is well
-	}{
-		{[]*clientv3.Event{a10, b11, a13}, ""},
-		{[]*clientv3.Event{a10, b11, {Kv: kv("c", 11, 1)}, a13}, ""},
-		{[]*clientv3.Event{a10, b11}, "1 events had not arrived"},
-		{[]*clientv3.Event{a10, a13}, "revision 11 is missing"},
-		{[]*clientv3.Event{b11, a13}, "not its last event"},
-		{[]*clientv3.Event{b11, a10, a13}, "10 arrived after 11"},
-		{[]*clientv3.Event{a10, b11, b11, a13}, "11 arrived after 11"},
-		{[]*clientv3.Event{{Kv: a10.Kv}, b11, a13}, "no prev_kv"},
-		{[]*clientv3.Event{a10, b11, {Kv: a13.Kv, PrevKv: a10.PrevKv}}, "wrong prev_kv"},
-	} {
-		w := &watcher{from: 10, last: map[string]int64{}, stop: func() {}}
-		w.receive(tc.events, time.Now())
-		f := completeness([]*watcher{w}, acks)
-		if err := judge(io.Discard, []*figure{f}, true); (err == nil) != (tc.want == "") || !strings.Contains(f.Invalid, tc.want) {
-			t.Errorf("got %q and %v, want %q", f.Invalid, err, tc.want)
-		}
+	ranges := []*pontoonpb.RangeInfo{rangeOf("", "b", 10, 20), rangeOf("b", "x", 20, 30), rangeOf("x", "z", 30, 10)}
+	got := describeLayout(ranges, map[uint64]int{10: 0, 20: 1, 30: 2}, []string{"a", "b", "c", "d"})
+	want := "ranges led/load led/load held: n1 1/25%/25%, n2 1/75%/100%, n3 0/0%/75%"
+	if got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

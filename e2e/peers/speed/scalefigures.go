@@ -6,169 +6,185 @@ import (
 	"slices"
 )
 
-const (
-	goalNodes    = 12   // the size for which the goals of the workloads hold
-	fewGoal      = 0.9  // of the smallest cluster's rate, with few callers
-	overloadGoal = 0.7  // of the peak
-	movedGoal    = 0.8  // of the rate before the hot spot moved
-	oldGoal      = 0.95 // of the rate of -old
-	saturated    = 0.9  // the share of its peak at which a cluster is saturated
-)
-
-var manyNodes, manyRanges = setup{store: "pontoon", nodes: 6, ranges: 120}, setup{store: "pontoon", nodes: 3, ranges: 1000}
-
-// contentionGoals are multiples of etcd's rate, without a quota.
-var contentionGoals = map[cell]float64{
-	{manyNodes, "txn-skew", 300}: 0.6, {manyNodes, "batch-skew", 300}: 0.9,
-	{manyRanges, "txn-skew", 300}: 0.5, {manyRanges, "batch-skew", 300}: 0.6,
+// scaleTargets are the rates that the rows must reach, as a share of what separate Pontoon clusters serve.
+var scaleTargets = map[string]float64{
+	"put":           0.9,
+	"update":        0.75,
+	"get":           0.65,
+	"tenant-put":    0.9,
+	"tenant-update": 0.9,
+	"tenant-get":    0.85,
+	"client-update": 0.9,
+	"client-get":    0.9,
 }
 
-// cell is a workload on a cluster with a number of callers.
+const (
+	// The targets hold for this many nodes with quotas, and callers per node.
+	targetNodes, targetCallers = 9, 500
+
+	etcdGoal = 2    // of each row with a target, as a multiple of the rate of separate etcd clusters
+	oldGoal  = 0.95 // of every row, as a share of the rate of -old
+)
+
+// cell is a load on a system, with a number of callers per node.
 type cell struct {
-	setup
-	work    string
+	system
+	load    scaleLoad
 	callers int
 }
 
-// overloaded stands for the callers of an overload, whose number may differ between rounds.
-const overloaded = -1
+func (c cell) String() string { return fmt.Sprintf("%s@%d: %v", c.row(c.load), c.callers, c.system) }
 
-func (c cell) String() string {
-	if c.callers == overloaded {
-		return fmt.Sprintf("%v, overloaded", c.setup)
+// scaleResults has the windows of a run.
+type scaleResults struct {
+	o       *options
+	cells   []cell // in the order of their first window
+	windows map[cell][]window
+}
+
+func (r *scaleResults) add(c cell, w window) {
+	if len(r.windows[c]) == 0 {
+		r.cells = append(r.cells, c)
 	}
-	return fmt.Sprintf("%v, %d callers", c.setup, c.callers)
+	r.windows[c] = append(r.windows[c], w)
 }
 
-// matrix has the samples of each cell, by round.
-type matrix map[cell][]sample
-
-func (m matrix) add(c cell, s sample) { m[c] = append(m[c], s) }
-
-func (m matrix) median(c cell, of func(sample) float64) float64 {
-	var all []float64
-	for _, s := range m[c] {
-		all = append(all, of(s))
+// counted returns the windows of a cell that count. If none does, it returns them all, and the reason.
+func (r *scaleResults) counted(c cell) (windows []window, invalid string) {
+	all := r.windows[c]
+	windows = slices.DeleteFunc(slices.Clone(all), func(w window) bool { return w.flaw() != "" })
+	if len(windows) == 0 {
+		return all, fmt.Sprintf("%v: %s", c.system, all[0].flaw())
 	}
-	if len(all) == 0 {
-		return 0
+	return windows, ""
+}
+
+// measurand is one of the values of a window.
+type measurand struct {
+	name, unit string
+	of         func(window) float64
+}
+
+var (
+	windowRate   = measurand{"", "/s", func(w window) float64 { return w.perSecond }}
+	windowCPU    = measurand{", CPU", "µs", func(w window) float64 { return w.cpu }}
+	windowFrames = measurand{", frames", "", func(w window) float64 { return w.frames }}
+)
+
+func (m measurand) values(windows []window) (values []float64) {
+	for _, w := range windows {
+		values = append(values, m.of(w))
 	}
-	return median(all)
+	return values
 }
 
-func (m matrix) rate(c cell) float64 {
-	return m.median(c, func(s sample) float64 { return s.perSecond })
-}
-
-// best returns the cell with the highest median rate, among those that were measured in enough rounds.
-func (c *comparison) best(s setup, work string, rounds int) cell {
-	best := cell{s, work, c.o.callers[0]}
-	for _, callers := range c.o.callers[1:] {
-		if at := (cell{s, work, callers}); len(c.samples[at]) >= rounds && c.samples.rate(at) > c.samples.rate(best) {
-			best = at
-		}
+// figures returns the rate of each cell, and then the comparisons.
+func (r *scaleResults) figures() (all []*figure) {
+	for _, c := range r.cells {
+		all = append(all, r.rateFigure(c))
 	}
-	return best
-}
-
-// saturating returns the fewest callers that come close to the peak.
-func (c *comparison) saturating(s setup, work string) int {
-	peak := c.samples.rate(c.best(s, work, 1))
-	return c.o.callers[slices.IndexFunc(c.o.callers, func(n int) bool { return c.samples.rate(cell{s, work, n}) >= saturated*peak })]
-}
-
-// figures compares the samples so far.
-func (c *comparison) figures() (all []*figure) {
-	few, most := c.o.callers[0], slices.Max(c.o.callers)
-	for _, w := range slices.Concat(scaleFamilies...) {
-		if w.moving() {
-			continue
-		}
-		rounds := len(c.samples[cell{c.largest(), w.name, most}])
-		all = append(all, c.bySize(w, w.title, func(s setup) cell {
-			if c.isBaseline(s) {
-				return c.best(s, w.name, rounds)
-			}
-			return cell{s, w.name, most}
-		})...)
-		all = append(all, c.separateFigures(cell{c.largest(), w.name, most}, w.title)...)
-		if few < most {
-			all = append(all, c.bySize(w, "", func(s setup) cell { return cell{s, w.name, few} })...)
-		}
-		all = append(all, c.compare(cell{c.largest(), w.name, overloaded}, c.best(c.largest(), w.name, rounds), overloadGoal))
-	}
-	moved := c.compare(cell{c.largest(), "moved", most}, cell{c.largest(), "spot", most}, movedGoal)
-	moved.Name = fmt.Sprintf("a hot spot on %v: after / before it moved", c.largest())
-	return slices.DeleteFunc(slices.Concat(all, []*figure{moved}, c.rests), func(f *figure) bool { return len(f.A) == 0 })
-}
-
-// bySize compares each of our clusters with etcd, the smallest one and -old. at chooses the callers of a cluster.
-// With a title, the comparisons with etcd form a panel of the chart.
-func (c *comparison) bySize(w scaleWork, title string, at func(setup) cell) (all []*figure) {
-	for _, s := range c.ours {
-		f := c.compare(at(s), at(c.etcd()), 0)
-		if c.o.quota == 0 {
-			f.Goal = contentionGoals[at(s)]
-		}
-		c.addToChart(f, title, at(s), fmt.Sprintf("etcd, %d members", c.o.replicas))
-		all = append(all, f, c.compare(at(s), at(setup{store: "old", nodes: s.nodes, ranges: s.ranges}), oldGoal))
-		if c.isBaseline(s) {
-			continue
-		}
-		f = c.compare(at(s), at(setup{store: s.store, nodes: c.o.replicas, ranges: s.ranges}), 0)
-		if s.nodes == goalNodes && s.ranges == 1 && c.o.replicas == scaleReplicas && c.o.quota > 0 {
-			f.Goal = map[int]float64{fewCallers: fewGoal, manyCallers: w.goal}[at(s).callers]
-		}
-		all = append(all, f)
+	for _, c := range r.cells {
+		all = append(all, r.comparisons(c)...)
 	}
 	return all
 }
 
-func (c *comparison) conditions(callers, rounds int) string {
-	quota, splits := fmt.Sprintf("%g%% of a core per node", c.o.quota), "no manual splits"
-	if c.o.quota == 0 {
-		quota = "No CPU quota"
+// rateFigure returns the rates of a cell. Its note has their range, and the costs in the median window.
+func (r *scaleResults) rateFigure(c cell) *figure {
+	windows, invalid := r.counted(c)
+	rates := windowRate.values(windows)
+	byRate := slices.SortedFunc(slices.Values(windows), func(a, b window) int { return cmp.Compare(a.perSecond, b.perSecond) })
+	note := byRate[len(byRate)/2].costs()
+	if measured := len(r.windows[c]); measured > 1 {
+		note = fmt.Sprintf("%.0f to %.0f in %d of %d windows; %s", slices.Min(rates), slices.Max(rates), len(windows), measured, note)
 	}
-	if ranges := c.largest().ranges; ranges > 1 {
-		splits = fmt.Sprint(ranges, " initial ranges")
-	}
-	if c.o.distribution.skewed {
-		splits += ", " + c.o.distributionName + " keys"
-	}
-	if c.o.zones > 0 {
-		splits += fmt.Sprintf(", %d zones", c.o.zones)
-	}
-	runs := fmt.Sprintf("medians of %d rounds", rounds)
-	if rounds == 1 {
-		runs = "one round"
-	}
-	return fmt.Sprintf("%s, up to %d callers, %s; %s", quota, callers, splits, runs)
+	return &figure{Name: c.String(), Unit: windowRate.unit, A: rates, Invalid: invalid, Note: note, Chart: r.chartPoint(c)}
 }
 
-// compare returns the figure of two cells, which is empty unless both were measured. It counts however much of their
-// quota the nodes used, but not if either cluster returned a wrong result with any number of callers.
-func (c *comparison) compare(a, b cell, goal float64) *figure {
-	m := c.samples
-	f := &figure{Name: fmt.Sprintf("%s: %v / %v", a.work, a, b), Unit: "/s", Goal: goal, ByMedian: true}
-	for round := range min(len(m[a]), len(m[b])) {
-		f.add(m[a][round].perSecond, m[b][round].perSecond)
+// chartPoint returns the place of a cell in the chart, or nil. Separate clusters stand in for a single one of three.
+func (r *scaleResults) chartPoint(c cell) *chartPoint {
+	if c.load.title == "" || c.callers != slices.Max(r.o.callers) || c.store == "old" {
+		return nil
 	}
-	f.Note = usage{
-		m.median(a, func(s sample) float64 { return s.busiest }),
-		m.median(a, func(s sample) float64 { return s.mean }),
-		m.median(a, func(s sample) float64 { return s.machine }),
-	}.String()
-	for _, at := range []cell{a, b} {
-		if failed := m.median(at, func(s sample) float64 { return s.failed }); failed > failedMax {
-			f.Note += fmt.Sprintf("; %.0f%% failed on %v", 100*failed, at.setup)
+	quota := fmt.Sprintf("%g%% of a core", r.o.quota)
+	if r.o.quota == 0 {
+		quota = "no CPU quota"
+	}
+	point := &chartPoint{
+		Work: c.load.title,
+		Etcd: c.store == "etcd",
+		Conditions: fmt.Sprintf("Each node has %s, %d callers and %d keys. Random keys, values of %d bytes, automatic placement",
+			quota, c.callers, r.o.keys, r.o.value),
+	}
+	switch c.layout {
+	case grownLayout:
+		point.Nodes = c.nodes
+		point.Clusters = 1
+	case separateLayout:
+		point.Nodes = scaleReplicas
+		point.Clusters = c.nodes / scaleReplicas
+	default:
+		return nil
+	}
+	return point
+}
+
+// comparisons compares a cell with each of its controls that has been measured.
+func (r *scaleResults) comparisons(c cell) (all []*figure) {
+	if c.store != "pontoon" || c.layout == separateLayout {
+		return nil
+	}
+	for _, control := range r.controls(c) {
+		other := cell{control.system, c.load, c.callers}
+		if other == c || len(r.windows[other]) == 0 {
+			continue
 		}
-		for _, callers := range append([]int{at.callers}, c.o.callers...) {
-			for _, s := range m[cell{at.setup, at.work, callers}] {
-				if s.fault != "" {
-					f.Invalid = cmp.Or(f.Invalid, fmt.Sprintf("%v: %s", at.setup, s.fault))
-				}
-			}
+		rate := r.compare(c, other, windowRate)
+		rate.Goal = control.goal
+		all = append(all, rate)
+		if control.store != "etcd" {
+			all = append(all, r.compare(c, other, windowCPU), r.compare(c, other, windowFrames))
 		}
 	}
-	return f
+	return all
+}
+
+// control is a system to compare with. goal is the least ratio of the rates, or 0.
+type control struct {
+	system
+	goal float64
+}
+
+func (r *scaleResults) controls(c cell) []control {
+	separate := control{system: system{"pontoon", c.nodes, separateLayout}}
+	etcd := control{system: system{"etcd", c.nodes, separateLayout}}
+	old := control{system: system{"old", c.nodes, c.layout}}
+	firstLayout := control{system: system{"pontoon", c.nodes, r.o.scale.layouts()[0]}}
+
+	if !c.handMade() && !r.o.quick {
+		old.goal = oldGoal
+		targetsApply := c.nodes == targetNodes && c.callers == targetCallers && r.o.quota > 0
+		if target := scaleTargets[c.row(c.load)]; targetsApply && target > 0 {
+			separate.goal = target
+			etcd.goal = etcdGoal
+		}
+	}
+	if c.layout == tenantLayout {
+		return []control{separate, etcd, old}
+	}
+	return []control{separate, etcd, old, firstLayout}
+}
+
+// compare returns the figure of two cells, whose ratio is that of their medians.
+func (r *scaleResults) compare(a, b cell, m measurand) *figure {
+	ours, invalid := r.counted(a)
+	theirs, invalidControl := r.counted(b)
+	return &figure{
+		Name:     fmt.Sprintf("%v / %v%s", a, b.system, m.name),
+		Unit:     m.unit,
+		A:        m.values(ours),
+		B:        slices.Repeat([]float64{median(m.values(theirs))}, len(ours)),
+		ByMedian: true,
+		Invalid:  cmp.Or(invalid, invalidControl),
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"runtime/debug"
+	"strings"
 	"sync"
 	"time"
 
@@ -22,9 +23,22 @@ type throttled struct {
 	name    string // of the store and its size, for messages
 	groups  cgroups
 	quota   float64            // of each node, in percent of a core
-	conns   []*clientv3.Client // two for each node
+	conns   []*clientv3.Client // connsPerNode for each initial node
 	traffic *traffic
 	stop    func()
+}
+
+// setup describes the start of a cluster.
+type setup struct {
+	name          string // differs between the clusters that run at the same time
+	store         string
+	nodes, ranges int
+}
+
+// job is what the callers of a workload do on one cluster.
+type job struct {
+	request func(*caller) error
+	key     func() string
 }
 
 // prepareQuotas checks that the CPU of nodes can be limited.
@@ -47,11 +61,11 @@ func limitThreads(quota float64) (restore func()) {
 }
 
 // startThrottled starts the first nodes of a cluster. Their quotas do not apply yet, so that it can be filled quickly.
-func (o *options) startThrottled(groups cgroups, s setup, nodes int) (*throttled, error) {
+func (o *options) startThrottled(groups cgroups, s setup) (*throttled, error) {
 	must(o.program(s.store))
 	defer limitThreads(o.quota)()
 	var flags []string
-	if s.ranges > 1 || nodes != scaleReplicas {
+	if s.ranges > 1 || s.nodes != scaleReplicas {
 		flags = o.shardFlags(s.store, evenSplits(loadSpan, s.ranges, loadKey))
 	}
 	if ms := o.election.Milliseconds(); ms > 0 {
@@ -63,23 +77,19 @@ func (o *options) startThrottled(groups cgroups, s setup, nodes int) (*throttled
 	if s.store != "etcd" {
 		flags = append(flags, "--log-level", "info") // the default
 	}
-	dirName := s.store
-	if s.part > 0 {
-		dirName += fmt.Sprint("-part", s.part)
-	}
-	c, err := o.launch(dirName, s.store, nodes, flags)
+	c, err := o.launch(fileName(s.name), s.store, s.nodes, flags)
 	if err != nil {
 		return nil, err
 	}
 	t := &throttled{
 		bench: &bench{cluster: c, o: o, store: s.store, ctx: context.Background()},
-		name:  s.String(), groups: groups, quota: o.quota, traffic: newTraffic(),
+		name:  s.name, groups: groups, quota: o.quota, traffic: newTraffic(),
 	}
-	for i := range 2 * nodes {
+	for i := range connsPerNode * s.nodes {
 		t.conns = append(t.conns, c.dial(i))
 	}
 	release := sync.OnceFunc(t.releaseGroups)
-	others := beforeAbort.Load() // separate clusters run together, and stop in reverse order
+	others := beforeAbort.Load() // clusters that run together stop in reverse order
 	releaseAll := func() {
 		if release(); others != nil {
 			(*others)()
@@ -99,10 +109,18 @@ func (o *options) startThrottled(groups cgroups, s setup, nodes int) (*throttled
 	return t, nil
 }
 
-// logf reports progress.
-func (t *throttled) logf(format string, args ...any) {
-	fmt.Fprintf(os.Stderr, "%s %s: %s\n", time.Now().Format(time.TimeOnly), t.name, fmt.Sprintf(format, args...))
+// fileName joins the words of a name with hyphens.
+func fileName(name string) string {
+	words := strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune(" ,-", r) })
+	return strings.Join(words, "-")
 }
+
+// logAs reports the progress of a cluster.
+func logAs(name, format string, args ...any) {
+	fmt.Fprintf(os.Stderr, "%s %s: %s\n", time.Now().Format(time.TimeOnly), name, fmt.Sprintf(format, args...))
+}
+
+func (t *throttled) logf(format string, args ...any) { logAs(t.name, format, args...) }
 
 // releaseGroups kills the nodes and removes their cgroups.
 func (t *throttled) releaseGroups() {
@@ -124,13 +142,21 @@ func (t *throttled) throttle() {
 	}
 }
 
+// changeQuota gives the nodes of a throttled cluster another quota.
+func (t *throttled) changeQuota(percent float64) {
+	if percent != t.quota {
+		t.quota = percent
+		t.throttle()
+	}
+}
+
 func (t *throttled) limit(n *proc.Node) {
 	if t.quota > 0 {
 		check(t.groups.limit(n.PID(), t.quota))
 	}
 }
 
-// growTo joins nodes, which start under their quota. Later phases use them too.
+// growTo joins nodes, which start under their quota.
 func (t *throttled) growTo(nodes int) {
 	defer limitThreads(t.quota)()
 	first := len(t.Nodes)
@@ -141,7 +167,7 @@ func (t *throttled) growTo(nodes int) {
 	defer cancel()
 	for i := first; i < nodes; i++ {
 		check(t.Nodes[i].WaitReady(ctx))
-		t.conns = append(t.conns, t.dial(i), t.dial(i))
+		t.clients = append(t.clients, t.dial(i))
 	}
 }
 
@@ -155,7 +181,6 @@ type sample struct {
 	perSecond float64 // requests that succeeded
 	failed    float64 // share of all requests
 	usage
-	fault string // a wrong result, or a disruption
 }
 
 // window is the default length of a measurement.

@@ -64,14 +64,15 @@ type caller struct {
 	key func() string // draws a key
 }
 
+func putRequest(c *caller) error { return failure(c.Put(c.ctx, c.key(), loadValue)) }
+
 // phase is one kind of request, which a number of callers send until the next phase begins.
 type phase struct {
 	request   func(*caller) error
 	key       func() string
 	callers   int
 	conns     []*clientv3.Client
-	perSecond float64       // of all callers; 0: as fast as they are answered
-	timeout   time.Duration // of each request; 0: only the server's
+	perSecond float64 // of all callers; 0: as fast as they are answered
 
 	over         chan struct{} // closed when the next phase begins
 	done, failed atomic.Int64
@@ -162,7 +163,7 @@ func (t *traffic) send(p *phase, c *caller) {
 				return
 			}
 		}
-		if err := p.attempt(c); err == nil {
+		if err := p.request(c); err == nil {
 			p.done.Add(1)
 		} else if c.ctx.Err() == nil {
 			p.lastError.Store(&err)
@@ -173,15 +174,6 @@ func (t *traffic) send(p *phase, c *caller) {
 			p.warm.Add(1)
 		}
 	}
-}
-
-func (p *phase) attempt(c *caller) error {
-	if p.timeout == 0 {
-		return p.request(c)
-	}
-	ctx, cancel := context.WithTimeout(c.ctx, p.timeout)
-	defer cancel()
-	return p.request(&caller{c.Client, ctx, c.key})
 }
 
 // await polls a condition, and reports whether it held within a timeout.

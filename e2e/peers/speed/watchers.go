@@ -110,30 +110,6 @@ func (a audience) progress() (written, delivered int) {
 	return written, delivered
 }
 
-// receiving reports whether every watcher has had an event.
-func (a audience) receiving() bool {
-	for _, p := range a {
-		for _, w := range p.watchers {
-			if n, _ := w.progress(); n == 0 {
-				return false
-			}
-		}
-	}
-	return true
-}
-
-// stop stops the watchers, and returns the first wrong or missing event.
-func (a audience) stop() (err error) {
-	for _, p := range a {
-		acks := p.sorted()
-		for _, w := range p.watchers {
-			w.stop()
-			err = cmp.Or(err, w.verify(acks))
-		}
-	}
-	return err
-}
-
 // startWatcher starts a watcher from a revision, or from now on if that is 0. The watcher owns the client.
 func startWatcher(cl *clientv3.Client, prefix string, from int64) *watcher {
 	timeout := time.AfterFunc(time.Minute, func() { abort(errors.New("a watch was not created within a minute")) })
