@@ -156,61 +156,66 @@ func TestUnusedReservationExpires(t *testing.T) {
 	})
 }
 
-// TestStreamOwesFirstResponse: from "created" until the client has some history, the transport must not end the stream.
-func TestStreamOwesFirstResponse(t *testing.T) {
+// TestStreamOwesReplay: the transport must not end a stream whose client could then skip history, or a cancellation.
+func TestStreamOwesReplay(t *testing.T) {
 	const valueBytes = 400 << 10
-	memory := budget.New(64 << 20)
-	inBubble(t, Config{Memory: memory}, func(s *service) {
-		st, transport, end := s.withTransport("")
-		defer end()
-		check := func(step string, want bool) {
-			time.Sleep(2 * time.Second)
-			if owes := *transport.Owes.Load(); owes() != want {
-				s.t.Errorf("%s: the stream owes a response: %v", step, !want)
-			}
-		}
-		create := func(key string, start ids.Revision) {
-			st.create(&pb.WatchCreateRequest{Key: []byte(key), StartRevision: int64(start)})
-			<-st.resps
-		}
-		first := s.burst("a", 4, valueBytes)
-		create("b", first)
-		check("a replay without events", false)
-		live := s.burst("b", 1, valueBytes)
-		check("a live event in the transport", false)
-		s.awaitRevisions(st, live, 1)
-
-		release := occupy(memory, "", true)
-		create("a", first)
-		check("a replay that waits for memory", true)
-		release()
-		check("its first response in the transport", true)
-		s.awaitRevisions(st, first, 1)
-		check("the next one, right behind it", true)
-		s.awaitRevisions(st, first+1, 1)
-		check("a later one", false)
-		s.awaitRevisions(st, first+2, 2)
-
-		create("a", first+3)
-		check("a replay that is synced, but has not been read", true)
-		s.awaitRevisions(st, first+3, 1)
-
-		s.c.compact(live)
-		time.Sleep(time.Second)
-		create("a", first)
-		check("an unread cancellation", true)
-		<-st.resps
-		check("all was read", false)
-	})
+	for name, c := range map[string]struct {
+		key                    string
+		fromNow                bool
+		hangs, waits, compacts bool
+		cancels                bool
+		want                   bool
+	}{
+		"a live watcher":                     {key: "a", fromNow: true},
+		"a canceled live watcher":            {key: "a", fromNow: true, cancels: true},
+		"a replay without events":            {key: "b"},
+		"a replay in the transport":          {key: "a", want: true},
+		"a replay that is being read":        {key: "a", hangs: true, want: true},
+		"a replay that waits for memory":     {key: "a", waits: true, want: true},
+		"a replay that is compacted":         {key: "a", compacts: true, want: true},
+		"a replay that is canceled early on": {key: "a", hangs: true, cancels: true, want: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			memory, src := budget.New(64<<20), &hanging{}
+			withSource(t, Config{Memory: memory}, src.over, func(s *service) {
+				req := &pb.WatchCreateRequest{Key: []byte(c.key), StartRevision: int64(s.burst("a", 2, valueBytes))}
+				if c.fromNow {
+					req.StartRevision = 0
+				}
+				if c.waits {
+					defer occupy(memory, "", true)()
+				}
+				if c.compacts {
+					s.c.compact(s.c.Current())
+				}
+				time.Sleep(time.Second)
+				src.hang.Store(c.hangs)
+				defer src.hang.Store(false)
+				st, transport, end := s.withTransport("")
+				defer end()
+				st.create(req)
+				<-st.resps
+				if c.cancels {
+					st.drop(0)
+				}
+				s.burst(c.key, 1, valueBytes)
+				time.Sleep(2 * time.Second)
+				if owes := *transport.Owes.Load(); owes() != c.want {
+					s.t.Errorf("the stream owes a replay: %v", !c.want)
+				}
+			})
+		})
+	}
 }
 
-// TestWaitForMemoryKeepsGrace: a paused client's buffers take the small start of a replay, and would lose it with the
-// stream. So the large response behind it is protected, however long it has waited for memory.
-func TestWaitForMemoryKeepsGrace(t *testing.T) {
+// TestBufferedReplayStaysOwed: a paused client's buffers take several responses, and would lose them with the stream. So
+// the stream stays protected, however late they come, and also once the responses are live ones.
+func TestBufferedReplayStaysOwed(t *testing.T) {
+	const responses, valueBytes = 3, 400 << 10
 	memory := budget.New(64 << 20)
 	inBubble(t, Config{Memory: memory}, func(s *service) {
 		first := s.burst("a", 1, 100)
-		s.burst("a", 2, 400<<10)
+		s.burst("a", responses, valueBytes)
 		release := occupy(memory, "", true)
 		st, transport, end := s.withTransport("")
 		defer end()
@@ -220,12 +225,39 @@ func TestWaitForMemoryKeepsGrace(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		release()
 		owes := *transport.Owes.Load()
-		for i, want := range []bool{true, false} {
-			time.Sleep(2 * time.Second)
-			if owes() != want {
-				s.t.Errorf("large response %d counts as owed: %v", i, !want)
+		for i := range ids.Revision(2 * responses) {
+			if i >= responses {
+				s.burst("a", 1, valueBytes)
 			}
-			s.awaitRevisions(st, first+1+ids.Revision(i), 1)
+			time.Sleep(time.Minute)
+			if !owes() {
+				s.t.Errorf("the stream may be ended at large response %d", i)
+			}
+			s.awaitRevisions(st, first+1+i, 1)
+		}
+	})
+}
+
+// TestOnlyStartOfReplayIsSlow: a client that has taken more than its buffers hold no longer waits behind slow ones, until
+// it asks for another replay.
+func TestOnlyStartOfReplayIsSlow(t *testing.T) {
+	const events, valueBytes = 16, 400 << 10
+	memory := budget.New(256 << 20)
+	inBubble(t, Config{Memory: memory}, func(s *service) {
+		first := s.burst("a", events, valueBytes)
+		req := &pb.WatchCreateRequest{Key: []byte("a"), StartRevision: int64(first)}
+		st, end := s.paused("", req)
+		defer end()
+		s.awaitRevisions(st, first, events-4)
+		synctest.Wait()
+		defer occupy(memory, "", true)()
+		s.awaitRevisions(st, first+events-4, 4)
+
+		st.create(req)
+		<-st.resps
+		time.Sleep(time.Second)
+		if memory.Waiting(budget.Watches) != 1 {
+			s.t.Error("the second replay does not wait")
 		}
 	})
 }

@@ -68,7 +68,7 @@ func (u *Tracker) SparedWatch() error {
 	if u.spared == "" {
 		return nil
 	}
-	return fmt.Errorf("%s has stopped reading at the start of a replay", u.spared)
+	return fmt.Errorf("%s has stopped reading a watch that began with a replay", u.spared)
 }
 
 // usage is the memory that waits for a connection, or for all connections of an owner.
@@ -156,7 +156,7 @@ func (r stalledReader) wanted(needed budget.Classes, byOtherConn bool) usage {
 }
 
 // reclaimable returns the memory for which the reader may be closed now. If it is spared only because it owes a
-// response, spared is true.
+// replay, spared is true.
 func (r stalledReader) reclaimable(needed budget.Classes) (used usage, spared bool) {
 	used = r.wanted(needed, false)
 	switch silence := r.silence(); {

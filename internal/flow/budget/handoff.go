@@ -17,7 +17,7 @@ type Handoff struct {
 	Memory *Response
 	More   bool
 
-	// Owes reports whether a client might skip events if the stream ended now. It is nil until the handler has started.
+	// Owes reports whether a client might skip a replay if the stream ended now. It is nil until the handler has started.
 	Owes atomic.Pointer[func() bool]
 }
 

@@ -16,8 +16,10 @@ import (
 // Without it, the stream sends a small part of the response. If even the first revision is large, the watcher is rewound,
 // and waits in the broker's line as a position, while the stream's other watchers continue.
 //
-// A watcher's first response of history is owed. Until they have it, some clients would resume from the header of
-// "created", and silently skip the replay. So the transport is slow to end a stream that owes a response.
+// Until they have handled the first response of a replay, some clients would resume from the header of "created", and
+// silently skip the replay. That response may wait in a client's buffers behind any number of others, and is discarded
+// when the call fails. Nothing tells the node when it has been handled. So a stream owes a replay for the rest of its
+// life, and the transport is slow to end it.
 
 // errNoMemory says that a response has to wait for the broker.
 var errNoMemory = errors.New("no memory for the response")
@@ -25,9 +27,8 @@ var errNoMemory = errors.New("no memory for the response")
 const (
 	// slowAfter is how long a client may take for a large response before its next one counts as slow.
 	slowAfter = time.Second
-	// owedGrace is how long after an owed response the stream's next ones are treated alike. A paused client's buffers
-	// take the first responses at once, and some clients discard those when the call fails.
-	owedGrace = time.Second
+	// clientBufferBytes is about how much a client takes without reading. Until then, it is unknown whether it is slow.
+	clientBufferBytes = 4 << 20
 	// reservedFor is how long memory stays reserved for a rewound watcher, which has to read its events again.
 	reservedFor = 10 * time.Second
 )
@@ -36,9 +37,9 @@ const (
 type admission struct {
 	party   budget.Party
 	handoff *budget.Handoff
-	wasSlow bool        // the last one took longer than slowAfter
-	repaid  time.Time   // when the last owed response was sent
-	inGrace atomic.Bool // the one in the transport was due within owedGrace of that
+	wasSlow bool // the last one took longer than slowAfter
+	// replayedBytes is the history that the client has taken since it last asked for a replay.
+	replayedBytes atomic.Int64
 }
 
 // waitList has rewound watchers that wait for memory. While it is not empty, a goroutine gives them their turns.
@@ -62,15 +63,10 @@ func (u unadmitted) endIfCanceledLocked() (canceled bool) {
 	return canceled
 }
 
-// isOwed reports whether an item is a watcher's first response of history, or counts as one; see owedGrace.
-func (a *admission) isOwed(it *item) bool {
-	return it.replays() && (!it.w.answered || it.w.waitedOwed || time.Since(a.repaid) < owedGrace)
-}
-
 // isSlow reports whether an item's client may keep its memory for long.
 func (a *admission) isSlow(it *item) bool {
-	owed := a.isOwed(it)
-	return owed || a.wasSlow
+	startsReplay := it.replays() && a.replayedBytes.Load() < clientBufferBytes
+	return startsReplay || a.wasSlow
 }
 
 func (st *Stream) newMemory(slow bool) *budget.Response {
@@ -79,7 +75,6 @@ func (st *Stream) newMemory(slow bool) *budget.Response {
 
 // awaitMemory drops an item and all later ones of its watcher, until there is memory for a response of that size.
 func (st *Stream) awaitMemory(it *item, bytes int64) {
-	owed := st.admission.isOwed(it)
 	slow := st.admission.isSlow(it)
 	f := st.rewind(it.w, it.first())
 	if f.next == nil {
@@ -90,7 +85,6 @@ func (st *Stream) awaitMemory(it *item, bytes int64) {
 	c.Watcher().SetState(behind)
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	f.next.waitedOwed = owed
 	l := &st.mu.waitingPrompt
 	if slow {
 		l = &st.mu.waitingSlow
@@ -145,45 +139,17 @@ func (st *Stream) endTurnLocked(w *Watcher) (memory *budget.Response) {
 	return memory
 }
 
-// noteAdmitted records whether the large response that goes to the transport is protected like an owed one. A wait for
-// memory does not end the grace, because the client has had nothing to read meanwhile.
-func (st *Stream) noteAdmitted(it *item) {
-	a := &st.admission
-	a.inGrace.Store(a.isOwed(it) || time.Since(a.repaid) < owedGrace)
-	if it.w.waitedOwed {
-		st.mu.Lock()
-		defer st.mu.Unlock()
-		it.w.waitedOwed = false
-	}
-}
-
-// noteAnswered records that a watcher has been sent its first events or its cancellation.
-func (st *Stream) noteAnswered(w *Watcher, owed bool) {
-	if w.answered {
-		return
-	}
-	if owed {
-		st.admission.repaid = time.Now()
-	}
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	w.answered = true
-}
-
 // owes implements budget.Handoff.Owes.
 func (st *Stream) owes() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	for it := range st.unsentLocked() {
-		if it.replays() && !it.w.answered {
-			return true
-		}
-	}
 	for _, w := range st.mu.watchers {
-		startsInHistory := w.Start > 0 && w.Start <= w.created
-		if startsInHistory && !w.answered && w.state != Synced {
+		if w.awaitsReplayLocked() {
 			return true
 		}
 	}
-	return st.admission.inGrace.Load()
+	return st.mu.replayed
 }
+
+// awaitsReplayLocked reports whether events from before the watcher's creation may have yet to be queued.
+func (w *Watcher) awaitsReplayLocked() bool { return w.positionLocked() < w.created }

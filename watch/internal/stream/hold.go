@@ -251,8 +251,6 @@ func (st *Stream) rewindLocked(w *Watcher, from ids.Revision) freed {
 	next.Key, next.End = w.Key, w.End
 	next.Start = w.Start
 	next.created = w.created
-	next.answered = w.answered
-	next.waitedOwed = w.waitedOwed
 	next.lagging = w.lagging
 	next.Flags = w.Flags
 	next.due = true
@@ -320,6 +318,7 @@ func (st *Stream) revoke(w *Watcher) {
 
 // removeLocked removes a canceled watcher. The caller calls removed next, without the lock.
 func (st *Stream) removeLocked(w *Watcher) *hold {
+	st.mu.replayed = st.mu.replayed || w.awaitsReplayLocked()
 	r := st.endHoldLocked(w)
 	w.state = gone
 	if r != nil {

@@ -290,6 +290,8 @@ func (st *Stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange
 	w.Pos.Store(int64(w.Start) - 1)
 	if req.StartRevision == 0 {
 		w.Pos.Store(int64(at))
+	} else if w.Start <= at {
+		st.admission.replayedBytes.Store(0)
 	}
 	created := &pb.WatchResponse{Header: st.headerAt(at), WatchId: w.id, Created: true}
 	if err := st.control(created); err != nil {

@@ -86,9 +86,7 @@ func (r *response) deliver() (rest []*event.Released, err error) {
 	}
 	st.handOff(it)
 	st.noteGrowth(it.w, r.unqueued)
-	err = r.transmit()
-	st.noteAnswered(it.w, it.replays())
-	return nil, err
+	return nil, r.transmit()
 }
 
 // build fills the response, and takes its memory. If that is short, it tries a part of the response.
@@ -260,6 +258,9 @@ func (r *response) release() {
 func (r *response) transmit() error {
 	st, a := r.st, &r.st.admission
 	st.srv.cfg.Metrics.Sent.Add(float64(len(r.events)))
+	if r.it.replays() {
+		a.replayedBytes.Add(r.bytes)
+	}
 	if r.small() {
 		r.memory.Release()
 		return r.send()
@@ -269,11 +270,9 @@ func (r *response) transmit() error {
 		buffers.Check() // they have to give way
 	}
 	begun := time.Now()
-	st.noteAdmitted(r.it)
 	a.handoff.Memory = r.memory
 	err := r.send()
 	a.handoff.Memory = nil
-	a.inGrace.Store(false)
 	a.wasSlow = time.Since(begun) > slowAfter
 	return err
 }

@@ -119,10 +119,7 @@ func (st *Stream) Lags(all []Lag, held map[*Watcher]ids.Revision, now ids.Revisi
 		if w.state >= dead {
 			continue
 		}
-		l := Lag{Watcher: w, Has: ids.Revision(w.Pos.Load()), Events: w.sent.perSecond(period)}
-		if w.state == Synced && w.m != nil {
-			l.Has = max(l.Has, w.m.Frontier())
-		}
+		l := Lag{Watcher: w, Has: w.positionLocked(), Events: w.sent.perSecond(period)}
 		switch {
 		case unsent[w] > 0:
 			l.Missing = unsent[w]

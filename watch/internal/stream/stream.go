@@ -49,6 +49,7 @@ type Stream struct {
 type streamState struct {
 	sync.Mutex
 	closed   bool
+	replayed bool // it has queued a replay, or a cancellation in place of one; see owes
 	watchers map[int64]*Watcher
 	creating *Watcher // in watchers, but perhaps not acknowledged yet
 	owed     int64    // bytes that shed takes from the next watchers
@@ -84,7 +85,6 @@ type item struct {
 	all    bool              // progress of the whole stream; dropped if a watcher was put on hold since
 	holds  uint32            // streamState.holds when it was queued, if all is set
 
-	cancels *Watcher     // the watcher that resp cancels as compacted, or nil
 	merged  bool         // its revisions are one message, instead of one each
 	history bool         // its watcher was not synced
 	charged bool         // it counts against the node's buffers, so it may be evicted
@@ -182,6 +182,7 @@ func (w *Watcher) Push(events []*event.Released, complete ids.Revision) (sent id
 			it.rev = max(it.rev, complete)
 		}
 		st.mu.queue = append(st.mu.queue, it)
+		st.mu.replayed = st.mu.replayed || it.replays()
 		w.sent.add(srv.period.Load(), len(part))
 		return true
 	})
@@ -361,11 +362,7 @@ func (st *Stream) send(it *item) error {
 	}
 	if it.resp != nil {
 		it.resp.Header.RaftTerm = st.header().RaftTerm // events that were queued earlier may have had a later term
-		err := st.out.Send(it.resp)
-		if it.cancels != nil {
-			st.noteAnswered(it.cancels, true) // a client could skip it like a replay
-		}
-		return err
+		return st.out.Send(it.resp)
 	}
 	return st.sendEvents(it)
 }

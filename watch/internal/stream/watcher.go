@@ -67,10 +67,7 @@ type Watcher struct {
 	cutOff bool  // guarded by st.mu: it is dead, and its queued responses are dropped
 	sent   rate  // the rate of events sent; guarded by st.mu
 
-	lagging  bool // guarded by st.mu: its stream was full, and it has not been synced since
-	answered bool // it was sent a whole revision, or its cancellation; written by the sender, under st.mu
-	// waitedOwed says that its next large response counted as owed when it began to wait for memory. It is written like answered.
-	waitedOwed bool
+	lagging bool // guarded by st.mu: its stream was full, and it has not been synced since
 }
 
 // Span returns the addressed keys that are watched.
@@ -106,6 +103,15 @@ func (w *Watcher) Wants(ev *event.Event) bool {
 // canceled.
 func (w *Watcher) StartsAtFloor(ev *event.Event, floor ids.Revision) bool {
 	return ev.Rev == w.Start && (w.Start == floor || w.Flags&atTenantFloor != 0)
+}
+
+// positionLocked returns the revision up to which the watcher's events are queued or filtered out.
+func (w *Watcher) positionLocked() ids.Revision {
+	pos := ids.Revision(w.Pos.Load())
+	if w.state == Synced && w.m != nil {
+		return max(pos, w.m.Frontier())
+	}
+	return pos
 }
 
 // Party returns the party of the watcher's client.
@@ -205,7 +211,7 @@ func (st *Stream) cancelBelow(w *Watcher, floor ids.Revision, reason string) {
 	r := st.endHoldLocked(w)
 	w.cutOff = r != nil // the hold may have dropped events, and the client may not see the rest
 	st.endTurnLocked(w).Release()
-	st.queueLocked(item{resp: resp, cancels: w})
+	st.queueLocked(item{resp: resp})
 	st.mu.Unlock()
 	if r != nil && r.c != nil {
 		r.c.Done()
