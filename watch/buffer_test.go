@@ -341,12 +341,12 @@ func TestLagOfQueuedEvents(t *testing.T) {
 		defer end()
 		first := s.burst("a", 10, 100)
 		time.Sleep(time.Minute)
-		if late, lag := s.hub.late(), s.hub.lag(); late < 55*time.Second || lag != 10 {
+		if late, lag := s.hub.Late(), s.hub.lag(); late < 55*time.Second || lag != 10 {
 			s.t.Errorf("a paused client lags by %v and %v revisions, want a minute and 10", late, lag)
 		}
 		s.awaitRevisions(st, first, 10)
 		synctest.Wait()
-		if late, lag := s.hub.late(), s.hub.lag(); late != 0 || lag != 0 {
+		if late, lag := s.hub.Late(), s.hub.lag(); late != 0 || lag != 0 {
 			s.t.Errorf("a client that has all events lags by %v and %v revisions", late, lag)
 		}
 	})

@@ -51,7 +51,7 @@ type Hub struct {
 
 	misses atomic.Uint32 // counts the batches with events below a frontier: see missed.go
 
-	backlogs backlogTotals
+	passBacklogs atomic.Int64 // the number of backlogs that are kept for passes
 
 	processors cpu.Pressure
 	followers  *follow.Pacer // the streams whose clients wait for progress
@@ -124,7 +124,7 @@ func newHub(cfg Config, src Source, watcherMemory *budget.Broker) (*Hub, error) 
 	})
 	h.metrics = newHubMetrics(h)
 	h.streams = h.newStreams(watcherMemory)
-	h.metrics.register(cfg.Registerer)
+	cfg.Registerer.MustRegister(h.metrics.all...)
 	return h, nil
 }
 
@@ -153,10 +153,7 @@ func (h *Hub) Start() error {
 func (h *Hub) Close() error {
 	h.mu.Lock()
 	h.mu.closed = true
-	var fanIns []*fanIn
-	for _, m := range h.mu.fanIns {
-		fanIns = append(fanIns, m)
-	}
+	fanIns := h.mu.fanIns
 	h.mu.fanIns = map[runKey]*fanIn{}
 	h.mu.Unlock()
 	h.cancel()
@@ -178,23 +175,19 @@ func (h *Hub) Close() error {
 	}
 	h.history.Expire(time.Now(), true)
 	h.previous.Expire(time.Now())
-	h.metrics.unregister(h.cfg.Registerer)
+	for _, c := range h.metrics.all {
+		h.cfg.Registerer.Unregister(c)
+	}
 	return nil
 }
 
 // FloorRaised tells the hub that history up to f may be removed. Fan-ins with a frontier below f are resolved
 // past it, so that their watchers do not need that history (TestIdleWatchSurvivesCompaction).
 func (h *Hub) FloorRaised(f ids.Revision) {
-	h.mu.Lock()
-	var below []*fanIn
-	for _, m := range h.mu.fanIns {
+	for _, m := range h.runs() {
 		if m.at() < f {
-			below = append(below, m)
+			m.Resolve(f, nil)
 		}
-	}
-	h.mu.Unlock()
-	for _, m := range below {
-		m.Resolve(f, nil)
 	}
 }
 

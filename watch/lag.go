@@ -77,9 +77,9 @@ func (h *Hub) keepAges() {
 	}
 }
 
-// late returns how late the events are that watchers have yet to get. A watcher that asked for old history is
+// Late returns how late the events are that watchers have yet to get. A watcher that asked for old history is
 // not late for longer than it has been reading.
-func (h *Hub) late() (most time.Duration) {
+func (h *Hub) Late() (most time.Duration) {
 	now := time.Now()
 	h.slow.Lock()
 	for c := range h.slow.catchUps {

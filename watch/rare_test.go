@@ -314,7 +314,7 @@ func TestEventsBeforeFirstFrontier(t *testing.T) {
 		if n, longest := s.hub.Stalled(); n > 0 {
 			t.Errorf("%d watchers are stalled for %v, although every range has a leader", n, longest)
 		}
-		if lag := s.hub.late(); lag > 0 {
+		if lag := s.hub.Late(); lag > 0 {
 			t.Errorf("the lag is %v, although every event was delivered", lag)
 		}
 		s.put("x", "3")

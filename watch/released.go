@@ -1,13 +1,6 @@
 package watch
 
-import (
-	"time"
-
-	dto "github.com/prometheus/client_model/go"
-)
-
-// Late returns how late the events are that watchers of this node have yet to get.
-func (h *Hub) Late() time.Duration { return h.late() }
+import dto "github.com/prometheus/client_model/go"
 
 // Released returns how many events this node has released to its watchers, each once however many get it.
 func (h *Hub) Released() float64 {

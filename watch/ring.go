@@ -3,7 +3,6 @@ package watch
 import (
 	"math"
 	"sort"
-	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
@@ -56,12 +55,6 @@ type backlog struct {
 
 	readers map[*catchUp]struct{} // may include some that have ended or lost their place, until the next trim
 	moves   int                   // how often readers have moved since the last trim
-}
-
-// backlogTotals are the totals over the backlogs of all fan-ins.
-type backlogTotals struct {
-	bytes  atomic.Int64
-	active atomic.Int64 // number of backlogs with passes
 }
 
 func (r *ring) add(e *event.Released) {
@@ -134,7 +127,6 @@ func (b *backlog) reset(low ids.Revision) {
 // count changes the backlog's size. charged is the change of the memory in use, which excludes events that streams hold too.
 func (b *backlog) count(bytes, charged int64) {
 	b.bytes += bytes
-	b.h.backlogs.bytes.Add(bytes)
 	b.buffer.CountShared(bytes, charged)
 }
 
@@ -217,7 +209,7 @@ func (m *fanIn) evictBacklog() {
 // backlogShare is what one backlog keeps for passes. All of them together leave most of the buffers to live events, and a
 // watcher that never catches up cannot starve other fan-ins.
 func (h *Hub) backlogShare() int64 {
-	return h.cfg.Buffers.Limit() / 4 / max(1, h.backlogs.active.Load())
+	return h.cfg.Buffers.Limit() / 4 / max(1, h.passBacklogs.Load())
 }
 
 // beginPass makes the ring keep a backlog until endPass.
@@ -226,7 +218,7 @@ func (m *fanIn) beginPass() {
 	defer m.mu.Unlock()
 	b := &m.mu.ring.backlog
 	if b.passes++; b.passes == 1 {
-		m.h.backlogs.active.Add(1)
+		m.h.passBacklogs.Add(1)
 	}
 }
 
@@ -235,7 +227,7 @@ func (m *fanIn) endPass() {
 	defer m.mu.Unlock()
 	r := &m.mu.ring
 	if r.backlog.passes--; r.backlog.passes == 0 {
-		m.h.backlogs.active.Add(-1)
+		m.h.passBacklogs.Add(-1)
 		r.backlog.trim()
 	}
 }

@@ -66,14 +66,14 @@ func TestJoinUnderLoad(t *testing.T) {
 			s.load(5*readTrip, func() {})
 			s.create(watchAll(1, false))
 			s.load(15*readTrip, func() {})
-			if s.catchingUp() > 0 || s.hub.backlogs.bytes.Load() == 0 {
-				s.t.Errorf("%d watchers are behind, with a backlog of %d", s.catchingUp(), s.hub.backlogs.bytes.Load())
+			if s.catchingUp() > 0 || s.backlogBytes() == 0 {
+				s.t.Errorf("%d watchers are behind, with a backlog of %d", s.catchingUp(), s.backlogBytes())
 			}
 			s.awaitAll(s.fakeStream, 1, 0)
 			time.Sleep(2 * backlogKept)
 			s.load(readTrip, func() {})
 			time.Sleep(time.Second)
-			if all, _ := cfg.Memory.Usage(); all[budget.Watches].Granted != 0 || s.hub.backlogs.bytes.Load() != 0 {
+			if all, _ := cfg.Memory.Usage(); all[budget.Watches].Granted != 0 || s.backlogBytes() != 0 {
 				s.t.Errorf("memory is still in use: %+v", all)
 			}
 		}, manyBounds()...)
@@ -87,7 +87,7 @@ func TestBacklogOverflows(t *testing.T) {
 		s.load(readTrip, func() {})
 		s.create(watchAll(1, false))
 		most := int64(0)
-		s.load(10*readTrip, func() { most = max(most, s.hub.backlogs.bytes.Load()) })
+		s.load(10*readTrip, func() { most = max(most, s.backlogBytes()) })
 		if most < limit/32 || most > limit/16 {
 			s.t.Errorf("the backlog grew to %d bytes", most)
 		}
@@ -143,4 +143,14 @@ func TestPassFailsWithAnyRange(t *testing.T) {
 			s.t.Errorf("two passes over 20 ranges took %v; a read failed: %v", took, failed.Load())
 		}
 	}, manyBounds()...)
+}
+
+// backlogBytes returns the size of all backlogs.
+func (s *service) backlogBytes() (bytes int64) {
+	for _, m := range s.hub.runs() {
+		m.mu.Lock()
+		bytes += m.mu.ring.backlog.bytes
+		m.mu.Unlock()
+	}
+	return bytes
 }

@@ -138,14 +138,7 @@ func (r *recheck) stream(st *Stream) {
 	if access == st.permissions.access {
 		return
 	}
-	all := func(yield func(*Watcher) bool) {
-		for _, w := range st.mu.watchers {
-			if !yield(w) {
-				return
-			}
-		}
-	}
-	chunks(&st.mu, all, r.watchers, func(watchers []*Watcher) {
+	st.inChunks(r.watchers, func(watchers []*Watcher) {
 		refused := false
 		r.refusals = r.refusals[:0]
 		for _, w := range watchers {
@@ -160,6 +153,26 @@ func (r *recheck) stream(st *Stream) {
 		r.held = st.apply(watchers, r.refusals, refused, r.now) || r.held
 	})
 	st.permissions.access = access
+}
+
+// ChunkMax is how many watchers are collected at a time, under their stream's lock.
+const ChunkMax = 1000
+
+// inChunks calls f with all watchers, up to the capacity of buf at a time. The stream is not locked during f, so its
+// watchers may change meanwhile.
+func (st *Stream) inChunks(buf []*Watcher, f func([]*Watcher)) {
+	st.mu.Lock()
+	for _, w := range st.mu.watchers {
+		buf = append(buf, w)
+		if len(buf) == cap(buf) {
+			st.mu.Unlock()
+			f(buf)
+			buf = buf[:0]
+			st.mu.Lock()
+		}
+	}
+	st.mu.Unlock()
+	f(buf)
 }
 
 // rangeEnd returns the end of the watcher's span as in a request. buf is reused.
@@ -278,21 +291,23 @@ func (f *freed) handOver() CatchUp {
 
 // endHolds ends the watches that were held for HoldMax.
 func (st *Stream) endHolds() {
-	all := func(yield func(*Watcher) bool) {
-		if st.mu.held == 0 {
-			return
-		}
-		for _, w := range st.mu.watchers {
-			if w.hold != nil && time.Since(w.hold.since) >= HoldMax && !yield(w) {
-				return
-			}
+	for _, w := range st.expiredHolds() {
+		st.revoke(w)
+	}
+}
+
+func (st *Stream) expiredHolds() (expired []*Watcher) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.mu.held == 0 {
+		return nil
+	}
+	for _, w := range st.mu.watchers {
+		if w.hold != nil && time.Since(w.hold.since) >= HoldMax {
+			expired = append(expired, w)
 		}
 	}
-	chunks(&st.mu, all, make([]*Watcher, 0, ChunkMax), func(watchers []*Watcher) {
-		for _, w := range watchers {
-			st.revoke(w)
-		}
-	})
+	return expired
 }
 
 // revoke cancels a watcher that is held.

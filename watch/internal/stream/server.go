@@ -2,7 +2,6 @@ package stream
 
 import (
 	"context"
-	"iter"
 	"maps"
 	"slices"
 	"sync"
@@ -160,36 +159,7 @@ func (srv *Server) All() []*Stream {
 
 // Each calls f for all streams, without a lock.
 func (srv *Server) Each(f func(*Stream)) {
-	all := func(yield func(*Stream) bool) {
-		for st := range srv.open.streams {
-			if !yield(st) {
-				return
-			}
-		}
+	for _, st := range srv.All() {
+		f(st)
 	}
-	chunks(&srv.open, all, make([]*Stream, 0, ChunkMax), func(streams []*Stream) {
-		for _, st := range streams {
-			f(st)
-		}
-	})
-}
-
-// ChunkMax is how many watchers or streams are collected at a time, under a lock.
-const ChunkMax = 1000
-
-// chunks calls f with all values, up to the capacity of buf at a time. mu is held while it collects them, and
-// not during f. The values may be those of a map that changes meanwhile.
-func chunks[T any](mu sync.Locker, all iter.Seq[T], buf []T, f func([]T)) {
-	buf = buf[:0]
-	mu.Lock()
-	for v := range all {
-		if buf = append(buf, v); len(buf) == cap(buf) {
-			mu.Unlock()
-			f(buf)
-			buf = buf[:0]
-			mu.Lock()
-		}
-	}
-	mu.Unlock()
-	f(buf)
 }
