@@ -1,100 +1,182 @@
 package api
 
 import (
-	"context"
+	"bytes"
+	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
-	"strings"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
-	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/api/sendbuf"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
-const (
-	overtakenKeys  = 48
-	overtakenBytes = 64 << 10
-	// removedHistory is the reason that a replica gives, also in 0.8.0.
-	removedHistory = "revision 5 has been garbage-collected; the oldest available is 8"
-)
-
-// failHalfway fails a read of the replicas each time that they have read half of the keys, up to some number of times.
-// Before that, it overwrites the first and the last key, so that a mixed result would show. It returns the failures.
-func (n *served) failHalfway(reason string, times int64) *atomic.Int64 {
-	var failures, start atomic.Int64
-	start.Store(n.c.KeysRead.Load())
-	before := func(ids.Revision) error {
-		if n.c.KeysRead.Load()-start.Load() < overtakenKeys/2 || failures.Load() == times {
-			return nil
-		}
-		start.Store(n.c.KeysRead.Load())
-		value := strings.Repeat(fmt.Sprint(failures.Add(1)%10), overtakenBytes)
-		n.put(n.t, "a00000", value)
-		n.put(n.t, fmt.Sprintf("a%05d", overtakenKeys-1), value)
-		return &ids.UnavailableError{Range: 3, Reason: reason}
+// dropBlocks makes the node drop the blocks of its unread lists.
+func (n *served) dropBlocks() {
+	n.t.Helper()
+	synctest.Wait()
+	memory := n.deps.Memory
+	others := memory.Hold(budget.Lists, budget.Flow{}, memory.Most(budget.Lists))
+	defer others.Done()
+	if _, err := memory.Take(n.t.Context(), budget.Lists, budget.Flow{}, mib); err == nil {
+		n.t.Fatal("lists are not short of memory")
 	}
-	n.c.BeforeRead.Store(&before)
-	return &failures
 }
 
-// TestOvertakenList: a list whose history is removed halfway starts over, unless it names its revision, or that keeps
-// happening.
+// compactAll makes all existing revisions unreadable.
+func (n *served) compactAll() {
+	n.t.Helper()
+	n.put(n.t, "other", "v")
+	if err := n.c.Compact(n.c.Current()); err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+// TestOvertakenList: Go's client pauses a list, whose blocks are dropped. After a compaction, it gets etcd's error or a
+// whole newer list, and its connection stays.
 func TestOvertakenList(t *testing.T) {
-	withMemory(t, 160*mib, func(n *served) {
-		req := n.fill("a", overtakenKeys, overtakenBytes)
-		c := n.dial()
-		defer c.Close()
-		kv, ctx := pb.NewKVClient(c), context.Background()
-
-		failures := n.failHalfway(removedHistory, 1)
-		resp, err := kv.Range(ctx, req)
-		if err != nil || len(resp.Kvs) != overtakenKeys || failures.Load() != 1 {
-			n.t.Fatalf("got %d keys after %d failures: %v", len(resp.GetKvs()), failures.Load(), err)
-		}
-		first, last := resp.Kvs[0], resp.Kvs[overtakenKeys-1]
-		if first.Value[0] != '1' || last.Value[0] != '1' || resp.Header.Revision != last.ModRevision {
-			n.t.Errorf("at revision %d, the keys have the revisions %d and %d", resp.Header.Revision, first.ModRevision, last.ModRevision)
-		}
-
-		n.failHalfway(removedHistory, 1)
-		named := &pb.RangeRequest{Key: req.Key, RangeEnd: req.RangeEnd, Revision: resp.Header.Revision}
-		if _, err := kv.Range(ctx, named); !errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			n.t.Errorf("a list that names its revision: %v", err)
-		}
-
-		failures = n.failHalfway(removedHistory, 100)
-		if _, err := kv.Range(ctx, req); !errors.Is(err, rpctypes.ErrGRPCCompacted) || failures.Load() != 1+restartsMax {
-			n.t.Errorf("a list that is always overtaken, after %d attempts: %v", failures.Load(), err)
-		}
-	})
+	const keys = 40
+	for name, c := range map[string]struct {
+		compacts, namesRevision bool
+		want                    error
+	}{
+		"no compaction":    {namesRevision: true},
+		"current revision": {compacts: true},
+		"named revision":   {compacts: true, namesRevision: true, want: rpctypes.ErrGRPCCompacted},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withConfig(t, Config{FirstReadBytes: 300}, 160*mib, func(n *served) {
+				req := n.fill("a", keys, 50<<10)
+				if c.namesRevision {
+					req.Revision = int64(n.c.Current())
+				}
+				conn := n.dial()
+				defer conn.Close()
+				read := n.unread(n.t.Context(), conn, req)
+				bystander := n.unread(n.t.Context(), conn, &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), Limit: 5})
+				n.dropBlocks()
+				if held := n.held(); held > mib {
+					n.t.Errorf("%d bytes were not dropped", held)
+				}
+				if c.compacts {
+					n.compactAll()
+				}
+				resp, err := read()
+				switch {
+				case c.compacts && grpcGo:
+					if status.Code(err) != codes.Internal {
+						n.t.Errorf("got %d keys and %v, want a decoding error", len(resp.Kvs), err)
+					}
+				case !errors.Is(err, c.want) || err == nil && len(resp.Kvs) != keys:
+					n.t.Errorf("got %d keys and %v, want %v", len(resp.Kvs), err, c.want)
+				}
+				if resp, err := bystander(); err != nil || len(resp.Kvs) != 5 {
+					n.t.Errorf("another call of the connection got %d keys and %v", len(resp.Kvs), err)
+				}
+			})
+		})
+	}
 }
 
-// TestOvertakenStream: a stream fails as compacted if its history is removed, but survives a range that is only unavailable.
-func TestOvertakenStream(t *testing.T) {
-	for reason, want := range map[string]error{removedHistory: rpctypes.ErrGRPCCompacted, "no quorum": io.EOF} {
-		withMemory(t, 160*mib, func(n *served) {
-			req := n.fill("a", overtakenKeys, overtakenBytes)
-			c := n.dial()
-			defer c.Close()
-			failures := n.failHalfway(reason, 1)
-			stream, err := pb.NewKVClient(c).RangeStream(context.Background(), req)
-			keys := 0
-			for err == nil {
-				var chunk *pb.RangeStreamResponse
-				chunk, err = stream.Recv()
-				for _, kv := range chunk.GetRangeResponse().GetKvs() {
-					keys++
-					if kv.Value[0] != 'v' {
-						n.t.Errorf("%s: key %s is newer than the stream", reason, kv.Key)
-					}
-				}
+// TestOvertakenListEndsWithStatus: other clients get etcd's error in the trailers, and never a whole message before it,
+// wherever they have paused.
+func TestOvertakenListEndsWithStatus(t *testing.T) {
+	grpcGo = false
+	failed := 0
+	for keys := 10; keys < 60; keys += 3 {
+		withMemoryOnce(t, Config{FirstReadBytes: 300}, 160*mib, func(n *served) {
+			req := n.fill("a", keys, 10<<10)
+			conn, err := n.pipe.Dial(n.t.Context())
+			if err != nil {
+				n.t.Fatal(err)
 			}
-			if !errors.Is(err, want) || failures.Load() != 1 || err == io.EOF && keys != overtakenKeys {
-				n.t.Errorf("%s: got %d keys after %d failures, and %v; want %v", reason, keys, failures.Load(), err, want)
+			defer conn.Close()
+			framer := http2.NewFramer(conn, conn)
+			framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+			ended := make(chan rawResponse, 1)
+			go func() { ended <- readRawResponse(framer) }()
+			_, _ = io.WriteString(conn, http2.ClientPreface)
+			writeRawRange(n.t, framer, req)
+			n.dropBlocks()
+			n.compactAll()
+			if err := errors.Join(framer.WriteWindowUpdate(0, 10*mib), framer.WriteWindowUpdate(1, 10*mib)); err != nil {
+				n.t.Fatal(err)
+			}
+			time.Sleep(sendbuf.RelieveEvery)
+			got, resp := <-ended, &pb.RangeResponse{}
+			complete := len(got.data) >= 5 && len(got.data)-5 == int(binary.BigEndian.Uint32(got.data[1:]))
+			switch {
+			case !complete && got.status == "11" && got.message == rpctypes.ErrCompacted.Error():
+				failed++
+			case !complete || got.status != "0" || proto.Unmarshal(got.data[5:], resp) != nil || len(resp.Kvs) != keys:
+				n.t.Errorf("%d keys: status %q %q, complete: %v, with %d keys", keys, got.status, got.message, complete, len(resp.Kvs))
 			}
 		})
+	}
+	if failed == 0 {
+		t.Error("no list was overtaken")
+	}
+}
+
+// rawResponse is what a client has received when its call ends.
+type rawResponse struct {
+	data            []byte
+	status, message string
+}
+
+// readRawResponse reads the response to the only call of a connection.
+func readRawResponse(framer *http2.Framer) (r rawResponse) {
+	for {
+		frame, err := framer.ReadFrame()
+		if err != nil {
+			return r
+		}
+		switch f := frame.(type) {
+		case *http2.DataFrame:
+			r.data = append(r.data, f.Data()...)
+		case *http2.RSTStreamFrame:
+			return r
+		case *http2.MetaHeadersFrame:
+			for _, field := range f.Fields {
+				switch field.Name {
+				case "grpc-status":
+					r.status = field.Value
+				case "grpc-message":
+					r.message = field.Value
+				}
+			}
+			if f.StreamEnded() {
+				return r
+			}
+		}
+	}
+}
+
+// writeRawRange sends a connection's settings and its first call.
+func writeRawRange(t *testing.T, framer *http2.Framer, req *pb.RangeRequest) {
+	t.Helper()
+	var block bytes.Buffer
+	encoder := hpack.NewEncoder(&block)
+	for _, field := range [][2]string{
+		{":method", "POST"}, {":scheme", "http"}, {":path", pb.KV_Range_FullMethodName}, {":authority", "node"},
+		{"content-type", "application/grpc"}, {"te", "trailers"}, {"user-agent", "grpc-java-netty/1.60.0"},
+	} {
+		_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
+	}
+	message, err := proto.MarshalOptions{}.MarshalAppend(binary.BigEndian.AppendUint32([]byte{0}, uint32(proto.Size(req))), req)
+	err = errors.Join(err, framer.WriteSettings(), framer.WriteSettingsAck(),
+		framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndHeaders: true}),
+		framer.WriteData(1, true, message))
+	if err != nil {
+		t.Fatal(err)
 	}
 }

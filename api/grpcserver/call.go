@@ -3,6 +3,7 @@ package grpcserver
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/pontoon-kv/pontoon/api/grpcserver/grpcabort"
 	"github.com/pontoon-kv/pontoon/api/grpcserver/grpccompress"
@@ -177,7 +178,15 @@ var _ grpcabort.Stream = transportStream{}
 func (t transportStream) StreamID() uint32 { return t.s.id }
 
 // Abort implements grpcabort.Stream.
-func (t transportStream) Abort(st *status.Status) { t.s.conn.abort(t.s, st) }
+func (t transportStream) Abort(st *status.Status) { t.s.conn.abort(t.s, st, false) }
+
+// AbortRead implements grpcabort.Stream. Most clients report a status that comes within a message, but grpc-go replaces it
+// by codes.Internal. Its call is refused instead, so that it repeats the read, and gets the status or a whole response.
+func (t transportStream) AbortRead(st *status.Status) {
+	agents := metadata.ValueFromIncomingContext(t.s, "user-agent")
+	isGRPCGo := len(agents) > 0 && strings.Contains(agents[0], "grpc-go/")
+	t.s.conn.abort(t.s, st, isGRPCGo)
+}
 
 var _ grpccork.Stream = transportStream{}
 

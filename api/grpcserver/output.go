@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/api/grpcserver/grpcabort"
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
@@ -28,6 +29,9 @@ const (
 	// responseMax is gRPC's limit for a message.
 	responseMax = math.MaxInt32
 )
+
+// This fails to compile if a write can exceed the margin.
+const _ = uint(grpcabort.Margin - writeMax - frameMax)
 
 // output is what a connection has to write.
 //
@@ -407,8 +411,9 @@ func (c *conn) dropQueue(s *call) {
 	queue.Free()
 }
 
-// abort ends a call with a status that does not wait behind its unsent messages, because it drops them.
-func (c *conn) abort(s *call, st *status.Status) {
+// abort ends a call with a status that does not wait behind its unsent messages, because it drops them. With refuse,
+// a call whose response has begun is reset as refused instead.
+func (c *conn) abort(s *call, st *status.Status, refuse bool) {
 	c.mu.Lock()
 	if c.calls[s.id] != s {
 		c.mu.Unlock()
@@ -416,7 +421,11 @@ func (c *conn) abort(s *call, st *status.Status) {
 	}
 	queue := c.detachQueue(s)
 	s.status = st
-	c.out = c.trailersOf(c.out, s)
+	if refuse && s.headersSent {
+		c.out = appendReset(c.out, s.id, http2.ErrCodeRefusedStream)
+	} else {
+		c.out = c.trailersOf(c.out, s)
+	}
 	c.remove(s)
 	c.startWriter()
 	c.mu.Unlock()

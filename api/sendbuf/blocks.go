@@ -3,16 +3,22 @@ package sendbuf
 import (
 	"bytes"
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/api/grpcserver/grpcabort"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/namespace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/status"
 )
 
 // List has the keys of a list's answer, encoded in blocks.
@@ -27,6 +33,7 @@ type List struct {
 	read     func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error)
 	ctx      context.Context // of the request, without its end
 	keysOnly bool
+	failure  error // why a block could not be read again; it belongs to the goroutine that reads the blocks
 	// revision is that of the keys. It is set before gRPC gets the blocks, which are complete then.
 	revision atomic.Int64
 }
@@ -106,13 +113,18 @@ func (l *List) buffers() mem.BufferSlice {
 	return out
 }
 
-// drop drops the blocks that the client has not begun to take.
+// drop drops the blocks that the client has not begun to take. The last ones stay, so that the call can still fail if a
+// block cannot be read again.
 func (l *List) drop() {
 	if l.revision.Load() == 0 || !l.answer.held.conn.breaks() {
 		return // the list is still being read, or a failure could not be told
 	}
+	last := len(l.blocks)
+	for kept := 0; last > 0 && kept < grpcabort.Margin; kept += l.blocks[last].size {
+		last--
+	}
 	next := true
-	for _, b := range l.blocks {
+	for _, b := range l.blocks[:last] {
 		if b.refs.Load() == 0 {
 			continue
 		}
@@ -126,25 +138,66 @@ func (l *List) drop() {
 	}
 }
 
-// again reads a dropped block once more. If that fails, the connection is closed: the client was told how
-// long the answer is.
+// invalidTag is a byte with which no protobuf field can begin, because it has wire type 7.
+const invalidTag = 0xff
+
+// again returns the data of a dropped block. If that cannot be read, the call fails.
+//
+// The client was told the length of the message. Valid padding would turn it into a short list for clients that use a
+// message before its status. So the call is aborted within the message. A grpc-go server cannot do that, and its client
+// gets a message that it fails to decode.
 func (b *block) again() *[]byte {
+	data, err := b.read()
+	if err != nil {
+		b.list.fail(err)
+		filler := bytes.Repeat([]byte{invalidTag}, b.size)
+		data = &filler
+	}
+	b.list.answer.held.dropped(-int64(cap(*data)))
+	return data
+}
+
+// fail ends the list's call, if the server can do that.
+func (l *List) fail(err error) {
+	if l.failure != nil {
+		return
+	}
+	l.failure = err
+	h := l.answer.held
+	l.answer.u.log.Warn("failed to finish a list whose client had paused, so the client has to list again",
+		zap.Stringer("remote-addr", h.conn.RemoteAddr()), zap.Error(err))
+	if stream := h.call.abortable; stream != nil {
+		stream.AbortRead(statusOfReread(err))
+	}
+}
+
+// read reads and encodes the keys of a block once more.
+func (b *block) read() (*[]byte, error) {
 	l := b.list
+	if l.failure != nil {
+		return nil, l.failure
+	}
 	ctx, cancel := context.WithTimeout(l.ctx, againTimeout)
 	defer cancel()
 	resp, err := l.read(ctx, &pb.RangeRequest{
 		Key: b.first, RangeEnd: b.end, Revision: l.revision.Load(), KeysOnly: l.keysOnly,
 	})
-	if err == nil {
-		data, err := l.encode(resp.Kvs)
-		if err == nil && len(*data) == b.size {
-			l.answer.held.dropped(-int64(cap(*data)))
-			return data
-		}
+	if err != nil {
+		return nil, err
 	}
-	_ = l.answer.held.conn.Close()
-	data := make([]byte, b.size)
-	return &data
+	data, err := l.encode(resp.Kvs)
+	if err == nil && len(*data) != b.size {
+		return nil, errors.New("its keys have changed")
+	}
+	return data, err
+}
+
+// statusOfReread returns the status of a list whose block could not be read again.
+func statusOfReread(err error) *status.Status {
+	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		return status.Convert(rpctypes.ErrGRPCCompacted)
+	}
+	return status.Newf(codes.Unavailable, "pontoon: failed to read the rest of a list: %v: list the keys again", err)
 }
 
 // ReadOnlyData implements mem.Buffer. It is called by the one goroutine that writes to the connection.
