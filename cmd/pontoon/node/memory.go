@@ -27,8 +27,12 @@ const (
 	placementShare = 16
 	// keyIndexShare is the limit of the engine's key index, as a part of the cache.
 	keyIndexShare = 16
-	// binaryBytes is about how much of the binary is resident.
+	// binaryBytes is the least that is assumed to be resident of the binary.
 	binaryBytes = 40 << 20
+	// slackShare is the part of the limit for what the C library keeps of freed memory, and for Go's brief overshoots.
+	slackShare = 16
+	// garbageShare is the part of the limit that Go always has for garbage. With less, it would do little but collect.
+	garbageShare = 32
 )
 
 // memoryParts are the parts of a memory limit, without the reserve.
@@ -51,19 +55,31 @@ func (c *Config) memoryParts() memoryParts {
 	return p
 }
 
+// Resident is the measured memory of a node that Go does not manage, in bytes. It is zero if unknown.
+type Resident struct {
+	Binary int64 // the executable and its libraries
+	Native int64 // taken from the C library: the engine's cache, blocks that are still read, and freed memory
+}
+
 // HeapLimit returns how large Go's memory may be, so that the node stays within its limit. 0: no limit.
 // outside says that the cache is not part of Go's memory.
-func (c *Config) HeapLimit(outside bool) int64 {
+func (c *Config) HeapLimit(outside bool, measured Resident) int64 {
 	if c.MemoryLimit <= 0 {
 		return 0
 	}
-	// The C library keeps some of what the cache has freed. With a small limit, the binary matters more.
-	heap := c.MemoryLimit - max(min(c.MemoryLimit/16, smallReserve), binaryBytes)
+	p := c.memoryParts()
+	cache := p.cache + p.cache/placementShare
+	slack := min(c.MemoryLimit/slackShare, smallReserve)
+	planned := slack
+	least := p.requests + c.MemoryLimit/garbageShare
 	if outside {
-		cache := c.memoryParts().cache
-		heap -= cache + cache/placementShare
+		planned += cache // even while it is empty, because it can fill between two measurements
+	} else {
+		least += cache
 	}
-	return heap
+	native := max(planned, measured.Native+slack/2)
+	binary := max(binaryBytes, measured.Binary)
+	return max(c.MemoryLimit-binary-native, least)
 }
 
 // divideMemory applies the parts of the limit to the engines.

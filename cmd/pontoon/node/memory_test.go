@@ -65,7 +65,7 @@ func TestMemoryParts(t *testing.T) {
 		if p.requests < limit/3 || p.cache+p.requests > limit*7/8 || int64(4*p.memTable) > p.cache {
 			t.Errorf("%d: %+v", limit, p)
 		}
-		if heap := c.HeapLimit(true); heap < p.requests+limit/16 || heap+p.cache > limit {
+		if heap := c.HeapLimit(true, Resident{}); heap < p.requests+limit/32 || heap+p.cache > limit {
 			t.Errorf(
 				"%d: a heap of %d for requests of %d and a cache of %d", limit, heap, p.requests, p.cache,
 			)
@@ -76,8 +76,32 @@ func TestMemoryParts(t *testing.T) {
 	}
 	c := Default()
 	if p := c.divideMemory(zap.NewNop()); p.requests != 0 || p.cache != Default().CacheBytes ||
-		c.HeapLimit(true) != 0 {
+		c.HeapLimit(true, Resident{}) != 0 {
 		t.Errorf("without a limit: %+v", p)
+	}
+}
+
+// TestHeapLeavesRoomForTheRest: Go's memory, the binary and the C library's memory fit the limit together, also if the
+// cache fills only after the measurement. But requests keep their memory, whatever is measured.
+func TestHeapLeavesRoomForTheRest(t *testing.T) {
+	const binary = 60 << 20
+	for limit := int64(512 << 20); limit < 1<<40; limit += limit / 7 {
+		c := Default()
+		c.MemoryLimit = limit
+		p := c.memoryParts()
+		full := p.cache + p.cache/placementShare
+		for _, n := range []struct{ measured, later int64 }{
+			{measured: 0, later: full + 24<<20},
+			{measured: full + 40<<20, later: full + 48<<20},
+		} {
+			heap := c.HeapLimit(true, Resident{Binary: binary, Native: n.measured})
+			if total := heap + binary + n.later; total > limit {
+				t.Errorf("limit %d: with %+v, the node takes %d", limit, n, total)
+			}
+		}
+		if heap := c.HeapLimit(true, Resident{Native: limit}); heap <= p.requests {
+			t.Errorf("limit %d: a heap of %d for requests of %d", limit, heap, p.requests)
+		}
 	}
 }
 

@@ -224,7 +224,11 @@ func newDevCluster(o *devOptions, dir string, log *processLog) (c *devCluster, e
 			return c, err
 		}
 	}
-	limitHeap(&c.cfgs[0], o.nodes)
+	stopLimiting := limitHeap(c.cfgs[0], o.nodes)
+	c.wg.Go(func() {
+		<-c.stop
+		stopLimiting()
+	})
 	for i := 0; i < len(c.cfgs); i++ {
 		c.cfgs[i].InitialCluster, c.cfgs[i].InitialSplits = members, layout.Splits
 		n, err := node.New(c.cfgs[i])

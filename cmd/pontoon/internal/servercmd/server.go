@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -126,7 +125,8 @@ func runServer(ctx context.Context, o *serverOptions) error {
 	if o.auditStdout {
 		signal.Ignore(syscall.SIGPIPE) // by default, the node would die with the reader of its stdout
 	}
-	limitHeap(&o.cfg, 1)
+	stopLimiting := limitHeap(o.cfg, 1)
+	defer stopLimiting()
 	for {
 		err := runNode(ctx, o, log)
 		if removed(err) { // etcd's words, for which start scripts wait
@@ -234,14 +234,6 @@ const (
 	probesAfter      = 500 * time.Millisecond
 	extendStartEvery = 10 * time.Second
 )
-
-// limitHeap has Go collect garbage earlier if the memory of some nodes would exceed their limits. $GOMEMLIMIT
-// overrides it.
-func limitHeap(cfg *node.Config, nodes int) {
-	if heap := cfg.HeapLimit(cacheOutside); heap > 0 && os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(heap * int64(nodes))
-	}
-}
 
 // closeMax bounds the time to close a node, besides the time in which other nodes take over its work.
 const closeMax = 15 * time.Second
