@@ -104,7 +104,7 @@ type scaleOptions struct {
 
 func (o *scaleOptions) register(fs *flag.FlagSet) {
 	fs.IntVar(&o.windows, "windows", 5, "scale, tune: `number` of measurements of each row with a target, or of all with -old or -layout")
-	fs.Float64Var(&o.clientQuota, "client-quota", 4,
+	fs.Float64Var(&o.clientQuota, "client-quota", 7,
 		"scale, tune: a lower -quota for the rows with etcd's client, which needs much of the machine itself")
 	fs.StringVar(&o.layoutList, "layout", grownLayout, "scale, tune: `layouts` to compare, separated by commas: grown (by placement), "+
 		"spread (each node leads one range) or reserved (each but the sequencer's)")

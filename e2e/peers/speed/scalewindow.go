@@ -61,7 +61,7 @@ func (w window) costs() string {
 // measure takes one turn: it starts a load, warms it up, and measures a window. running are all systems that have started.
 func (r *runningSystem) measure(l scaleLoad, callers int, running []*runningSystem) window {
 	g := r.startLoad(l, callers)
-	time.Sleep(r.o.warm)
+	r.warmUp(g, callers)
 	// A scrape uses some of the quota, so frames are counted over a slightly longer interval than the rest.
 	framesBefore, doneBefore := r.countFrames(g)
 	w := r.observe(g, r.o.quotaOf(l), running)
@@ -75,6 +75,14 @@ func (r *runningSystem) measure(l scaleLoad, callers int, running []*runningSyst
 	}
 	r.logLayout()
 	return w
+}
+
+// warmUp waits for at least -warm. All callers start at once, and their first responses come in waves, so it also waits
+// until a few of these have passed.
+func (r *runningSystem) warmUp(g *generator, callers int) {
+	const waves = 3
+	time.Sleep(r.o.warm)
+	await(warmMax, func() bool { return g.done.Load() >= int64(waves*callers*r.nodes) })
 }
 
 // observe measures the running load for the length of a window.
@@ -158,7 +166,7 @@ func (r *runningSystem) saveProfiles(l scaleLoad, callers int) {
 	}
 	g := r.startLoad(l, callers)
 	defer g.stop()
-	time.Sleep(r.o.warm)
+	r.warmUp(g, callers)
 	parallel(len(r.clusters), len(r.clusters), func(i int) {
 		t := r.clusters[i]
 		dir := filepath.Join(r.o.profile, fmt.Sprintf("%s-%s-%d", fileName(t.name), l.name, callers))
