@@ -105,12 +105,17 @@ func TestOvertakenListEndsWithStatus(t *testing.T) {
 			ended := make(chan rawResponse, 1)
 			go func() { ended <- readRawResponse(framer) }()
 			_, _ = io.WriteString(conn, http2.ClientPreface)
+			allow := func(bytes uint32) {
+				if err := errors.Join(framer.WriteWindowUpdate(0, bytes), framer.WriteWindowUpdate(1, bytes)); err != nil {
+					n.t.Fatal(err)
+				}
+			}
 			writeRawRange(n.t, framer, req)
+			synctest.Wait()
+			allow(32 << 10) // so that one write can have both the start of a dropped block and the end of the message
 			n.dropBlocks()
 			n.compactAll()
-			if err := errors.Join(framer.WriteWindowUpdate(0, 10*mib), framer.WriteWindowUpdate(1, 10*mib)); err != nil {
-				n.t.Fatal(err)
-			}
+			allow(10 * mib)
 			time.Sleep(sendbuf.RelieveEvery)
 			got, resp := <-ended, &pb.RangeResponse{}
 			complete := len(got.data) >= 5 && len(got.data)-5 == int(binary.BigEndian.Uint32(got.data[1:]))
