@@ -21,6 +21,11 @@ const (
 // one range, whose followers used half as much CPU time as its leader.
 const leaderBatchSaving, followerBatchSaving = 0.41, 0.16
 
+// The sequencer spends sequencerTime on each request that another node leads. On nine saturated nodes, its node then needs a
+// third more CPU time for reads than the others; measurements gave a fifth to a half. It never needs more than
+// sequencerCPUsMax, because it then asks the nodes for fewer, larger exchanges.
+const sequencerTime, sequencerCPUsMax = 1.3e-6, 1.5
+
 const (
 	// idleCPUs is what a node uses without any requests.
 	idleCPUs = 0.01
@@ -83,6 +88,7 @@ func (s *simulation) measureNodes() {
 			s.chargeReplicas(r)
 		}
 	}
+	s.chargeSequencer()
 	for i := range s.cluster.Nodes {
 		n := &s.cluster.Nodes[i]
 		own := s.nodes[n.ID]
@@ -118,6 +124,21 @@ func (s *simulation) chargeReplicas(r *balancer.Range) {
 			n.demand += work.writes * followerTime
 		}
 	}
+}
+
+// chargeSequencer adds the sequencer's work to the demand of its node. An exchange within that node costs nothing.
+func (s *simulation) chargeSequencer() {
+	home := s.nodes[s.cluster.Settings.Home]
+	if home == nil {
+		return
+	}
+	requests := 0.0
+	for i := range s.cluster.Ranges {
+		if r := &s.cluster.Ranges[i]; r.Leader != 0 && r.Leader != s.cluster.Settings.Home {
+			requests += s.shardOf(r).offered.total()
+		}
+	}
+	home.demand += min(requests*sequencerTime, sequencerCPUsMax)
 }
 
 // reportLoad sets a range's rates. A leader that lacks CPUs serves only a part of its requests, so its reports
