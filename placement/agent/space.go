@@ -34,8 +34,11 @@ func (a *Agent) measureSpace(free, capacity uint64) (left, all uint64, full bool
 	if quota > 0 {
 		data = a.engine.DataBytes()
 	}
-	full = capacity > 0 && free < reserve || quota > 0 && data >= quota
-	if a.alarms.setSelfFull(a.node, full); full != was {
+	diskFull := capacity > 0 && free < reserve
+	quotaReached := quota > 0 && data >= quota
+	full = diskFull || quotaReached
+	a.alarms.setSelfFull(a.node, full)
+	if full != was {
 		fields := []zap.Field{
 			zap.Uint64("free", free), zap.Uint64("reserve", reserve),
 			zap.Int64("data", data), zap.Int64("quota", a.cfg.QuotaBytes),
@@ -129,9 +132,14 @@ func (r *reporter) awaitReport(ctx context.Context) bool {
 	if _, capacity, err := a.engine.DiskFree(); err == nil && capacity > 0 {
 		enough = min(enough, capacity/100)
 	}
-	written, leader, full := a.engine.Written(), a.placement.SequencerNode(), a.alarms.full()
+	written := a.engine.Written()
+	leader := a.placement.SequencerNode()
+	full := a.alarms.full()
 	// While the node fills up quickly it checks more often, because the delay is what lets it overshoot its limit.
-	for i := 0; r.filling && i < looks && clock.Sleep(ctx, reportEvery/looks/looks); i++ {
+	for i := 0; r.filling && i < looks; i++ {
+		if !clock.Sleep(ctx, reportEvery/looks/looks) {
+			break
+		}
 		if a.engine.Written()-written > enough {
 			return true
 		}
@@ -144,11 +152,14 @@ func (r *reporter) awaitReport(ctx context.Context) bool {
 		if r.filling || a.placement.SequencerNode() != leader || a.alarms.full() != full {
 			return true
 		}
-		if r.seeding = a.seeding.Load() > 0; r.seeding {
+		r.seeding = a.seeding.Load() > 0
+		if r.seeding {
 			a.seeding.Add(-1)
 			return true
 		}
-		if r.limited = a.deps.Quotas.NewlyLimited(); r.limited || interrupted && time.Since(r.scanned) >= reportEvery {
+		r.limited = a.deps.Quotas.NewlyLimited()
+		regularIsDue := interrupted && time.Since(r.scanned) >= reportEvery
+		if r.limited || regularIsDue {
 			return true
 		}
 	}
@@ -188,16 +199,19 @@ const collectTimeout = 3 * time.Second
 // The compaction itself can show that the node is full, because memtables do not count until they are flushed. A full
 // node removes history sooner, so the engine is then compacted once more.
 func (a *Agent) Compact(ctx context.Context) error {
-	for full := a.alarms.anyFull(); ; full = true {
+	full := a.alarms.anyFull()
+	for {
 		if full {
 			a.awaitHistory(context.WithoutCancel(ctx))
 		}
 		if err := a.engine.Compact(ctx); err != nil {
 			return err
 		}
-		if a.CheckSpace(); full || !a.alarms.anyFull() {
+		a.CheckSpace()
+		if full || !a.alarms.anyFull() {
 			return nil
 		}
+		full = true
 	}
 }
 

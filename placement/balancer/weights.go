@@ -32,7 +32,8 @@ func (l *ledger) weightIn(r *Range, small float64) int {
 	if !l.set.OnDemand {
 		return 1
 	}
-	return max(int(small*float64(r.liveBytes())/float64(l.set.SplitBytes)+0.5), 1)
+	exact := small * float64(r.liveBytes()) / float64(l.set.SplitBytes)
+	return max(int(exact+0.5), 1)
 }
 
 // weight returns the weight of range i in the unit of its pool.
@@ -52,7 +53,9 @@ func (s *survey) weightsAfterMerge(o *pool, i int32) (_ *pool, ok bool) {
 	}
 	after := *o
 	after.weight += change
-	after.placed, after.quota, after.ceiling = slices.Clone(o.placed), slices.Clone(o.quota), slices.Clone(o.ceiling)
+	after.placed = slices.Clone(o.placed)
+	after.quota = slices.Clone(o.quota)
+	after.ceiling = slices.Clone(o.ceiling)
 	for _, rep := range s.replicasOf(i) {
 		after.placed[rep.node()] += change
 		after.ceiling[rep.node()] += float64(change)
@@ -91,7 +94,9 @@ func (l *layout) chooseUnit(o *pool) {
 		return
 	}
 	share := total * float64(o.target) / float64(o.usable)
-	o.smallWeight = float64(l.set.SplitBytes) / unitFor(tiny, standard, paddingFor(share, float64(l.set.SplitBytes)))
+	smallBytes := float64(l.set.SplitBytes)
+	padding := paddingFor(share, smallBytes)
+	o.smallWeight = smallBytes / unitFor(tiny, standard, padding)
 }
 
 // paddingFor returns the padding that a pool may have, given a node's share of its bytes. A share of less than a small range
@@ -159,8 +164,10 @@ func (o *pool) solve(problem *copyset.Problem, index *setIndex) []copyset.Set {
 	var rounded, light []copyset.Set
 	total := 0
 	for _, s := range index.sets {
-		if total += units(s.Ranges); units(s.Ranges) > 0 {
-			rounded = append(rounded, copyset.Set{Nodes: s.Nodes, Ranges: units(s.Ranges)})
+		count := units(s.Ranges)
+		total += count
+		if count > 0 {
+			rounded = append(rounded, copyset.Set{Nodes: s.Nodes, Ranges: count})
 		} else {
 			light = append(light, s)
 		}
@@ -170,7 +177,8 @@ func (o *pool) solve(problem *copyset.Problem, index *setIndex) []copyset.Set {
 	for n := range coarse.Nodes {
 		coarse.Nodes[n].Quota *= float64(total) / float64(o.weight)
 	}
-	better, pairs := coarse.Solve(rounded), copyset.NewPairs(len(o.quota))
+	better := coarse.Solve(rounded)
+	pairs := copyset.NewPairs(len(o.quota))
 	for at, s := range better {
 		now := index.sets[index.of(s.Nodes)].Ranges
 		better[at].Ranges = now + (s.Ranges-units(now))*unit
@@ -178,7 +186,10 @@ func (o *pool) solve(problem *copyset.Problem, index *setIndex) []copyset.Set {
 	}
 	for _, s := range light { // the solver has not seen these, and they stay if they can
 		listed := slices.ContainsFunc(better, func(b copyset.Set) bool { return slices.Equal(b.Nodes, s.Nodes) })
-		if !listed && problem.Valid(s.Nodes) && pairs.Len()+pairs.New(s.Nodes) <= problem.PairsMax {
+		if listed || !problem.Valid(s.Nodes) {
+			continue
+		}
+		if pairs.Len()+pairs.New(s.Nodes) <= problem.PairsMax {
 			better = append(better, s)
 			pairs.Add(s.Nodes, 1)
 		}
@@ -221,7 +232,10 @@ func (a *assignment) placeRest(all []int32) {
 		}
 		for _, s := range all {
 			nodes := a.index.sets[s].Nodes
-			if common := a.survey.replicasOn(i, nodes); (common > most || common == most && a.need[s] > a.need[best]) && a.mayMove(i, nodes) {
+			common := a.survey.replicasOn(i, nodes)
+			fewerCopies := common > most
+			lacksMore := common == most && a.need[s] > a.need[best]
+			if (fewerCopies || lacksMore) && a.mayMove(i, nodes) {
 				best, most = s, common
 			}
 		}
