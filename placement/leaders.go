@@ -32,6 +32,7 @@ func withChoice(set balancer.Settings, raw []byte) balancer.Settings {
 	set.LeaderPolicy, set.Automatic, set.Why = balancer.LeadersGathered, true, c.Why
 	if c.Spread {
 		set.LeaderPolicy, set.Overflow, set.SpreadLoad = balancer.LeadersSpread, c.Overflow, c.Load
+		set.Reserved = c.Reserved
 	}
 	return set
 }
@@ -47,7 +48,7 @@ func (s *Service) chooseLeaders(h *balancer.Chooser, c *balancer.Cluster) {
 		PutSetting: &pontoonpb.SettingRecord{Name: LeadersSetting, Value: value},
 	}}, func(r catalog.Result) {
 		s.log.Info("leaders belong elsewhere now", zap.Bool("spread", choice.Spread),
-			zap.String("why", choice.Why), zap.Error(r.Err))
+			zap.Bool("reserved", choice.Reserved), zap.String("why", choice.Why), zap.Error(r.Err))
 	})
 }
 
@@ -63,6 +64,7 @@ func (s *Service) newChoice(h *balancer.Chooser, c *balancer.Cluster) *setting.L
 	choice := &setting.LeadersChoice{Spread: policy == balancer.LeadersSpread, Why: why}
 	if set := &c.Settings; set.Automatic && choice.Spread {
 		choice.Load, choice.Overflow = h.Load(), set.Overflow || h.ZoneSaturated(c)
+		choice.Reserved = h.Reserves(c)
 		if why == "" {
 			choice.Why, choice.Load = set.Why, set.SpreadLoad
 		}
@@ -71,7 +73,9 @@ func (s *Service) newChoice(h *balancer.Chooser, c *balancer.Cluster) *setting.L
 	defer s.mu.Unlock()
 	raw, _ := s.mu.catalog.Setting(LeadersSetting)
 	old := choiceOf(raw)
-	if old.Spread == choice.Spread && old.Overflow == choice.Overflow || !s.mu.catalog.Has(catalog.FeatureLeaders) {
+	choice.Reserved = choice.Reserved && s.mu.catalog.Has(catalog.FeatureReservedSequencer)
+	unchanged := old.Spread == choice.Spread && old.Overflow == choice.Overflow && old.Reserved == choice.Reserved
+	if unchanged || !s.mu.catalog.Has(catalog.FeatureLeaders) {
 		return nil
 	}
 	return choice

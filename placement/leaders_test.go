@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/setting"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
@@ -91,5 +92,48 @@ func TestSettingsOf(t *testing.T) {
 		if got.LeaderPolicy != tc.want || got.Automatic != tc.automatic {
 			t.Errorf("%+v: %v, %v", tc, got.LeaderPolicy, got.Automatic)
 		}
+	}
+}
+
+// TestReservationBeforeUpgrade: the sequencer's node is reserved only once no earlier release can become the placement leader,
+// and the next leader goes on from the stored choice.
+func TestReservationBeforeUpgrade(t *testing.T) {
+	now := time.Hour
+	auto := balancer.Settings{LeaderPolicy: balancer.LeadersAuto}
+	s := &Service{cfg: withDeps(Config{Node: 1, Clock: clock.NewVirtual(1, now), Balance: auto}), log: zap.NewNop()}
+	s.mu.catalog = catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, DiskID: 1}}})
+	s.reports.forget()
+	finishUpgrade := func(features ...string) {
+		s.mu.catalog.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_FinishUpgrade{
+			FinishUpgrade: &pontoonpb.FinishUpgrade{Features: features}}})
+	}
+	// lead runs a new placement leader of nine nodes for two minutes.
+	lead := func(usedCPUs float64) balancer.Settings {
+		var h balancer.Chooser
+		for second := range 120 {
+			c := s.cluster()
+			c.Now += time.Duration(second) * time.Second
+			c.Nodes = nil
+			for id := range ids.NodeID(9) {
+				c.Nodes = append(c.Nodes, balancer.Node{ID: id + 1, Live: true, CPUs: 1, UsedCPUs: usedCPUs})
+			}
+			if choice := s.newChoice(&h, c); choice != nil {
+				value, _ := json.Marshal(choice) // it always has a JSON form
+				s.mu.catalog.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
+					PutSetting: &pontoonpb.SettingRecord{Name: LeadersSetting, Value: value}}})
+			}
+		}
+		return s.cluster().Settings
+	}
+	finishUpgrade(catalog.FeatureLeaders)
+	if set := lead(1); set.LeaderPolicy != balancer.LeadersSpread || set.Reserved {
+		t.Errorf("before the end of the upgrade: %+v", set)
+	}
+	finishUpgrade(catalog.Features()...)
+	if set := lead(1); !set.Reserved {
+		t.Errorf("after the upgrade: %+v", set)
+	}
+	if set := lead(0.3); !set.Reserved {
+		t.Errorf("under the next placement leader, whose node is not saturated: %+v", set)
 	}
 }

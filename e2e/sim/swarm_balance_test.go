@@ -26,7 +26,18 @@ func prepareSmallNode(s *swarm) {
 	s.use("small-node")
 }
 
+// prepareBusySequencer gives the cluster enough nodes to reserve one for the sequencer, and too few ranges to occupy them all.
+func prepareBusySequencer(s *swarm) {
+	s.opt.Nodes, s.opt.Splits, s.opt.Policy = 8, 5, ""
+	s.think = 100 * time.Millisecond
+	s.use("busy-sequencer")
+}
+
 func (s *swarm) setBalanceThresholds() {
+	if s.on["busy-sequencer"] {
+		threshold.Set("balancer.capacityMin", 1)
+		threshold.Set("balancer.saturatedSeconds", 2)
+	}
 	if s.splitsOnDemand() {
 		threshold.Set("balancer.rangeKiB", 2)
 	}
@@ -60,6 +71,19 @@ func (r *swarmRun) relieveSmallNode() {
 	defer r.busy.Store(nil)
 	time.Sleep(8 * time.Second)
 	r.sleepUpTo(12 * time.Second)
+	r.storm()
+}
+
+// chaseSequencer saturates the sequencer's node, and ties the leaders of its ranges to it, so that the sequencer has to move.
+// A storm meets the steps that lead there, the handover, or the next planner.
+func (r *swarmRun) chaseSequencer() {
+	r.busy.Store(r.c)
+	defer r.busy.Store(nil)
+	tie := preferLeadersOn(r.c.Sequencer())
+	r.mustPutSetting(tie.Setting(), tie.Value())
+	r.atEnd = append(r.atEnd, func() { r.mustPutSetting(tie.Setting(), nil) })
+	time.Sleep(20 * time.Second)
+	r.sleepUpTo(30 * time.Second)
 	r.storm()
 }
 

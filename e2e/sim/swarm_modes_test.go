@@ -25,6 +25,7 @@ var soloEpisodes = map[string]func(*swarm){
 	"small-node":   prepareSmallNode,
 	"tight-ranges": prepareTightRanges,
 
+	"busy-sequencer":    prepareBusySequencer,
 	"latent-corruption": func(s *swarm) { s.opt.Nodes += int(s.opt.Seed % 2) }, // a move needs a spare node
 }
 

@@ -157,6 +157,9 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 	if r.on["small-node"] {
 		modelCPUs(i, cfg, r.opt.Nodes, &r.busy)
 	}
+	if r.on["busy-sequencer"] {
+		modelSequencerCPUs(i, cfg, &r.busy)
+	}
 	if r.on["tight-disks"] {
 		r.tightenDisk(i, cfg)
 	}

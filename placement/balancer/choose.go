@@ -38,6 +38,8 @@ type Chooser struct {
 	load  float64                // of all ranges
 	led   map[ids.NodeID]float64 // the same, by leader
 	calm  time.Duration          // since when no node has used more than gatherBelow
+	// pressed is since when CPUs have been saturated in a way that a reservation of the sequencer's node could relieve.
+	pressed time.Duration
 }
 
 // Choose returns where leaders belong from now on. If that changes, why is the reason. The settings of the
@@ -52,8 +54,11 @@ func (h *Chooser) Choose(c *Cluster) (_ LeaderPolicy, why string) {
 		}
 	}
 	if home == nil || c.Settings.Paused[Leaders] {
-		h.calm = c.Now
+		h.calm, h.pressed = c.Now, c.Now
 		return present, ""
+	}
+	if !h.lacksCPUs(c, home) {
+		h.pressed = c.Now
 	}
 	most, others := 0.0, 0
 	for i := range c.Nodes {
@@ -86,11 +91,34 @@ func (h *Chooser) Choose(c *Cluster) (_ LeaderPolicy, why string) {
 	return present, ""
 }
 
+// Reserves reports whether the sequencer's node should be reserved, given that the last Choose has spread the leaders. A
+// reservation ends only when they are gathered, because the node is no longer saturated once it has worked.
+func (h *Chooser) Reserves(c *Cluster) bool {
+	if c.Settings.Reserved {
+		return true
+	}
+	return c.Now-h.pressed >= seconds(saturatedSeconds) && c.sequencerBurden() > 0
+}
+
+// lacksCPUs reports whether the CPUs of the sequencer's node are saturated, or those of most nodes. Other bottlenecks do not
+// count, because the sequencer does not add to them.
+func (h *Chooser) lacksCPUs(c *Cluster, home *Node) bool {
+	saturated := func(n *Node) bool { return n.CPUs > 0 && h.used[n.ID]/n.CPUs >= saturatedFrom }
+	nodes, busy := 0, 0
+	for i := range c.Nodes {
+		if n := &c.Nodes[i]; n.MayLead() {
+			nodes++
+			busy += b2i(saturated(n))
+		}
+	}
+	return saturated(home) || 2*busy > nodes
+}
+
 // average updates the averages with the last reports.
 func (h *Chooser) average(c *Cluster) {
 	if h.used == nil {
 		h.used, h.at, h.calm = map[ids.NodeID]float64{}, c.Now, c.Now
-		h.waits = map[ids.NodeID]waits{}
+		h.waits, h.pressed = map[ids.NodeID]waits{}, c.Now
 	}
 	part := 1 - math.Exp(-(c.Now-h.at).Seconds()/loadOver.Seconds())
 	h.at = c.Now

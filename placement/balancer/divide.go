@@ -71,6 +71,10 @@ func (p *Planner) divide(i int32, pieces int, why string) {
 	case len(keys) == 0 || p.c.Now-r.SplitAt < divideAgainAfter:
 		p.draft.refuse(i, -1, "waiting for its leader to sample split keys: "+why)
 		p.survey.marks[i] |= hasStep // a move waits, because another leader would have to start over
+	case p.c.Now-p.usage.trends.ResizedAt < divideAgainAfter:
+		// Pieces are too small to be divided again for a few more nodes, which would then have no work.
+		p.draft.refuse(i, -1, "waiting in case more nodes join: "+why)
+		p.survey.marks[i] |= hasStep
 	default:
 		p.draft.step(i, Step{Kind: Split, Key: keys[0], MoreKeys: keys[1:], Reason: why})
 		p.queue.cancelRebalancing(i) // the pieces get a new layout
@@ -96,15 +100,23 @@ func (s *survey) piecesFor(i int32, latency time.Duration) (pieces int, why stri
 		return 0, ""
 	}
 	why = fmt.Sprintf("%s is saturated (%s)", leader.title(), leader.bottleneck())
+	// The sequencer's node may not be reserved yet, but a piece for it could not be shared among the others later.
+	sparesSequencer := l.sparesSequencer(s.pools[i]) && leader.DiskBusy < saturatedFrom
 	nodes, total, spare := 0.0, 0.0, false
-	for n := range l.nodes {
-		if a := &l.nodes[n]; a.MayLead() && !s.pools[i].bars(int32(n)) {
-			nodes, total = nodes+1, total+a.ledLoad
-			if !s.hasReplica(i, int32(n)) {
-				spare = spare || a.ineligible == "" && a.utilization() < spareBelow*leader.utilization()
-			} else if s.set.Automatic || s.set.LeaderPolicy == LeadersSpread {
-				spare = spare || a.utilization() < spareReplicaBelow*leader.utilization()
-			}
+	for n := range int32(len(l.nodes)) {
+		a := &l.nodes[n]
+		if !a.MayLead() || s.pools[i].bars(n) {
+			continue
+		}
+		total += a.ledLoad
+		if sparesSequencer && n == l.reservation.node {
+			continue
+		}
+		nodes++
+		if !s.hasReplica(i, n) {
+			spare = spare || a.ineligible == "" && a.utilization() < spareBelow*leader.utilization()
+		} else if s.set.Automatic || s.set.LeaderPolicy == LeadersSpread {
+			spare = spare || a.utilization() < spareReplicaBelow*leader.utilization()
 		}
 	}
 	shares := nodes * r.Cost / max(total, r.Cost)

@@ -58,6 +58,23 @@ func TestDivide(t *testing.T) {
 	}
 }
 
+func TestDivisionWaitsForJoiningNodes(t *testing.T) {
+	c := saturatedCluster(t)
+	c.HotSince = map[ids.NodeID]time.Duration{}
+	all := c.Nodes
+	var p Planner
+	c.Nodes = all[:5]
+	p.Plan(c)
+	c.Nodes, c.Ranges[0].Division = all, &cost.Division{Keys: [][]byte{key(1)}}
+	if got := script(p.Plan(c)); got != "" {
+		t.Errorf("planned %q when a node had just joined", got)
+	}
+	c.Now += divideAgainAfter
+	if got := script(p.Plan(c)); !strings.HasPrefix(got, "10 split") {
+		t.Errorf("planned %q after the wait", got)
+	}
+}
+
 func TestSmallNodesMergeByCost(t *testing.T) {
 	for cost, want := range map[float64]string{500: "", 1: "10 merge 11"} {
 		c := saturatedCluster(t)

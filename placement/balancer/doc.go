@@ -36,6 +36,7 @@
 //   - ledger: the planner's account of what each node will hold once all planned moves are done.
 //   - margin: how far a node may be from its quota before replicas move.
 //   - pool: the ranges with the same replication factor and the same eligible nodes.
+//   - reserved node: the sequencer's node, while it should lead no busy range.
 //   - run: adjacent ranges with the same copyset, or the same leader.
 //   - sketch: a proposed layout, which is improved one replica at a time.
 //   - survey: the planner's one pass over all ranges, which finds those that need work.
@@ -81,4 +82,5 @@
 // strict.go keeps ranges off the nodes that their rules exclude.
 // rangesize.go says how large ranges may be, runs.go keeps adjacent ones together, and shortfall.go sums up what fits nowhere.
 // Whether leaders are gathered or spread is not part of a plan. The caller asks a Chooser for it before each one.
+// The Chooser may also reserve the sequencer's node, which reserve.go and handover.go then free of busy ranges.
 package balancer

@@ -225,6 +225,8 @@ func (p *Planner) describeLoad(n int32) string {
 		return "unknown while it is down"
 	case p.hotFor(n, 0):
 		return is + " while others have room, so it sheds leaders and then replicas where that helps"
+	case p.ledger.isReserved(n):
+		return is + ", and reserved for the sequencer"
 	case n == u.home && p.set.spreadsUnderLoad():
 		return is + "; leaders stay colocated on it below " + percent(saturatedFrom)
 	case u.strained(n):

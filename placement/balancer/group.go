@@ -208,8 +208,7 @@ func (p *Planner) transfer(i, to int32, reason string) {
 	p.ledger.nodes[to].led++
 	p.ledger.nodes[to].ledLoad += r.load()
 	if !p.partial {
-		p.usage.present[from] -= p.usage.lead(i, from)
-		p.usage.present[to] += p.usage.lead(i, to)
+		p.usage.countTransfer(i, from, to)
 	}
 }
 

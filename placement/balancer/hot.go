@@ -41,7 +41,8 @@ func (p *Planner) findHotNodes() {
 	}
 	coolest := -1.0
 	for n := range p.ledger.nodes {
-		if p.ledger.nodes[n].ineligible == "" && (coolest < 0 || u.present[n] < coolest) {
+		takesLoad := p.ledger.nodes[n].ineligible == "" && !p.ledger.isReserved(int32(n))
+		if takesLoad && (coolest < 0 || u.present[n] < coolest) {
 			coolest = u.present[n]
 		}
 	}
@@ -231,6 +232,9 @@ func (r *relief) consider(best *exchange, from int32, e exchange) {
 	source := slices.Index(nodes, from)
 	shed, gain := before[source]-after[source], 0.0
 	for at := range nodes {
+		if after[at] > before[at] && r.ledger.isReserved(nodes[at]) {
+			return
+		}
 		// No node may come close to the level of the source, so no exchange undoes another.
 		if after[at] > before[at] && after[at] > before[source]-max(shed/2, r.set.HotTolerance*u.mean/2) {
 			return

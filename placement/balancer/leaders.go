@@ -16,7 +16,7 @@ func (p *Planner) balanceLeaders() {
 	home := p.usage.home
 	lowest := -1.0
 	for n := range p.ledger.nodes {
-		if a := &p.ledger.nodes[n]; a.State == Up && a.Live && int32(n) != home {
+		if a := &p.ledger.nodes[n]; a.State == Up && a.Live && int32(n) != home && !p.ledger.isReserved(int32(n)) {
 			if l := p.ledger.leaderLevel(int32(n)); lowest < 0 || l < lowest {
 				lowest = l
 			}
@@ -27,6 +27,9 @@ func (p *Planner) balanceLeaders() {
 		limit = max(leadersAtOnce, len(p.ranges)/100)
 	}
 	p.shedLeaders(min(limit, p.set.StepsMax))
+	if p.freeSequencerNode(min(limit, p.set.StepsMax)) {
+		return
+	}
 	for i := range p.hotFirst {
 		if p.draft.full() || p.draft.steps >= limit {
 			return

@@ -117,6 +117,8 @@ type ledger struct {
 	// Settings.SplitLoad: the scale against which a load is large or negligible.
 	capacity, splitLoad float64
 
+	reservation reservation
+
 	// places is sorted by key, a measure of how full a node is.
 	places places
 	key    func(node int32) float64
@@ -360,6 +362,9 @@ func (l *ledger) safe(r *Range, voters []int32) bool {
 func (l *ledger) leadsBetter(a, b int32, byZone bool) bool {
 	if byZone && l.attracts(a) != l.attracts(b) {
 		return l.attracts(a)
+	}
+	if l.isReserved(a) != l.isReserved(b) {
+		return l.isReserved(b)
 	}
 	saturated := func(n int32) bool { return l.nodes[n].utilization() >= saturatedFrom }
 	if saturated(a) != saturated(b) {

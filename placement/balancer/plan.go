@@ -148,6 +148,7 @@ func (p *Planner) Plan(c *Cluster) *Plan {
 	}
 	p.prepareWith(c, ranges, last.Limits)
 	p.usage.measure(&p.ledger, &p.survey, last, next)
+	p.usage.measureLeadership()
 	p.usage.reviewLimits()
 	p.trends, p.draft.plan.Trends = next, next
 	p.findHotNodes()
@@ -191,6 +192,7 @@ func (p *Planner) prepareWith(c *Cluster, ranges []Range, limits trend.Limits) {
 	set := c.Settings.withDefaults()
 	p.c, p.set, p.ranges, p.partial = c, &set, ranges, false
 	p.ledger.open(c.Nodes, p.set, limits)
+	p.ledger.openReservation(c)
 	p.pools.open(&p.ledger, p.set, c.factor())
 	p.survey.forecast, p.survey.byRate = c.forecast, c.Settings.SplitLoad != 0
 	p.survey.scan(p.ranges, c.Now, p.set, &p.ledger, &p.pools)

@@ -84,6 +84,8 @@ type Settings struct {
 	// the cluster's requests per second when they were spread automatically.
 	Overflow   bool    `json:"-"`
 	SpreadLoad float64 `json:"-"`
+	// Reserved says that the sequencer's node should lead no busy range while leaders are spread automatically (reserve.go).
+	Reserved bool `json:"-"`
 	// MovesPerNode bounds the snapshots that a node receives at once, and those that it sends (4). MovesTotal
 	// bounds those of the whole cluster (unlimited).
 	MovesPerNode, MovesTotal int

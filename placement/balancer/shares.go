@@ -104,7 +104,8 @@ func (p *Planner) heirsOf(o *pool, n int32) (heirs []int32) {
 		replaces := func(set []int32) bool {
 			return !slices.Contains(set, heir) && o.costInstead(set, n, heir) <= o.cost(set)
 		}
-		if p.ledger.nodes[heir].ineligible == "" && !p.usage.staysHot(heir) && slices.ContainsFunc(own, replaces) {
+		hasRoom := !p.usage.staysHot(heir) && !p.ledger.isReserved(heir)
+		if p.ledger.nodes[heir].ineligible == "" && hasRoom && slices.ContainsFunc(own, replaces) {
 			heirs = append(heirs, heir)
 		}
 	}

@@ -46,9 +46,14 @@ func (p *Planner) shedLeaders(limit int) {
 		if chain == nil {
 			sources = slices.DeleteFunc(sources, func(n int32) bool { return n == from })
 		}
-		for h := chain; h != nil; h = h.previous {
-			p.transfer(h.i, h.to, fmt.Sprintf("relieves %s (%s utilized)", p.ledger.nodes[from].title(), percent(u.reported[from])))
-		}
+		p.transferAlong(chain, fmt.Sprintf("relieves %s (%s utilized)", p.ledger.nodes[from].title(), percent(u.reported[from])))
+	}
+}
+
+// transferAlong plans the transfers of a chain, which may be nil.
+func (p *Planner) transferAlong(last *hop, reason string) {
+	for h := last; h != nil; h = h.previous {
+		p.transfer(h.i, h.to, reason)
 	}
 }
 
@@ -128,6 +133,12 @@ func (p *Planner) chainFrom(first int32, led [][]int32, long bool, measure gauge
 	if p.usage.reported[source] >= saturatedFrom || p.hotFor(source, p.usage.patience(source)) {
 		ceiling = max(ceiling, min(level-p.set.LeaderTolerance*p.usage.mean/2, saturatedFrom))
 	}
+	return p.chainBelow(ceiling, first, led, long, measure)
+}
+
+// chainBelow is like chainFrom, for a given level below which all nodes of the chain must end up.
+func (p *Planner) chainBelow(ceiling float64, first int32, led [][]int32, long bool, measure gauge) *hop {
+	source := p.survey.leaders[first]
 	after := func(h *hop) float64 {
 		level, added := measure(h.i, h.to)
 		return level + added
@@ -136,9 +147,12 @@ func (p *Planner) chainFrom(first int32, led [][]int32, long bool, measure gauge
 	var queue []*hop
 	extend := func(previous *hop, i int32) {
 		for _, rep := range p.survey.replicasOf(i) {
-			if n := rep.node(); !visited[n] && p.survey.marks[i]&hasStep == 0 && p.leadsAsWell(i, n) {
-				visited[n], queue = true, append(queue, &hop{i, n, previous})
+			n := rep.node()
+			if visited[n] || p.survey.marks[i]&hasStep != 0 || !p.leadsAsWell(i, n) || p.usage.protects(n, i, source) {
+				continue
 			}
+			visited[n] = true
+			queue = append(queue, &hop{i, n, previous})
 		}
 	}
 	extend(nil, first)

@@ -35,6 +35,7 @@ type usage struct {
 	home int32
 	// finalLeaders has the expected leader of each range after its move, or -1.
 	finalLeaders []int32
+	leadership   leadership
 }
 
 // observe updates the trends of the ranges. It returns copies of them that refer to their trends.
@@ -129,17 +130,17 @@ func (u *usage) measure(l *ledger, s *survey, last, next *trend.Trends) {
 			next.Nodes[a.ID] = t
 		}
 		a.strained = s.now-t.StrainedAt < l.set.lull()
-		if a.MayLead() {
+		if a.MayLead() && !l.isReserved(int32(n)) {
 			demand, capacity = demand+u.present[n]/u.scale[n], capacity+1/u.scale[n]
 		}
 	}
 	u.mean = demand / max(capacity, 1)
 }
 
-// allSaturated reports whether every node that may lead says that it is saturated.
+// allSaturated reports whether every node that may lead says that it is saturated. The reserved node does not count.
 func (u *usage) allSaturated() (all bool) {
 	for n := range u.ledger.nodes {
-		if a := &u.ledger.nodes[n]; a.MayLead() {
+		if a := &u.ledger.nodes[n]; a.MayLead() && !u.ledger.isReserved(int32(n)) {
 			if a.CPUs == 0 || u.reported[n] < saturatedFrom {
 				return false
 			}
@@ -182,9 +183,22 @@ func (u *usage) lead(i, n int32) float64 {
 	return (r.leaderWork() - r.followerWork()) * u.scale[n]
 }
 
+// countTransfer moves the work of leading range i between two nodes.
+func (u *usage) countTransfer(i, from, to int32) {
+	u.present[from] -= u.lead(i, from)
+	u.present[to] += u.lead(i, to)
+	if u.ledger.reservation.active {
+		u.leadership.levels[from] -= u.lead(i, from)
+		u.leadership.levels[to] += u.lead(i, to)
+	}
+}
+
 // hasRoom reports whether a node can take on more work without needing relief, and has needed none lately.
 func (u *usage) hasRoom(n int32, work float64) bool {
-	return !u.ledger.nodes[n].strained && max(u.present[n], u.reported[n])+work*u.scale[n] < strainedFrom
+	if u.ledger.nodes[n].strained || u.ledger.isReserved(n) {
+		return false
+	}
+	return max(u.present[n], u.reported[n])+work*u.scale[n] < strainedFrom
 }
 
 // mayLeadMore reports whether an optional transfer may give range i to a node.
@@ -231,7 +245,8 @@ func (u *usage) leaderOn(i int32, nodes []int32) int32 {
 	for _, n := range nodes {
 		a := &u.ledger.nodes[n]
 		// Each unmet preference outweighs any difference in load.
-		unmet := 4*b2i(!a.MayLead()) + 2*b2i(!rule.Prefers(a.Labels)) + b2i(u.ledger.set.confined() && !a.preferred)
+		outsideZone := u.ledger.set.confined() && !a.preferred
+		unmet := 8*b2i(!a.MayLead()) + 4*b2i(!rule.Prefers(a.Labels)) + 2*b2i(outsideZone) + b2i(u.ledger.isReserved(n))
 		if level := 1e6*float64(unmet) + u.final[n] + r.leaderWork()*u.scale[n]; best < 0 || level < least {
 			best, least = n, level
 		}

@@ -78,6 +78,8 @@ const (
 	FeatureRetiredNames    = "retired-names"
 	FeatureDeletionReserve = "deletion-reserve"
 	FeatureOperator        = "operator"
+
+	FeatureReservedSequencer = "reserved-sequencer"
 )
 
 type feature struct {
@@ -162,6 +164,8 @@ var features = []feature{
 	{FeatureRetiredNames, "retiring the names and prefixes of deleted tenants"},
 	// 0.8.0 may have left a node less free space than this reserve, and an upgrade must not make it full.
 	{FeatureDeletionReserve, "a reserve of disk space for deleting all keys"},
+	// A placement leader of 0.8.0 would ignore the reservation, and move the leaders back.
+	{FeatureReservedSequencer, "reserving a node for the sequencer under load"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:

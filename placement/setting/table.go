@@ -117,7 +117,8 @@ const AutoPolicy = "auto"
 type LeadersChoice struct {
 	Spread bool   `json:"spread"`
 	Why    string `json:"why"`
-	// See balancer.Settings.Overflow and SpreadLoad.
+	// See balancer.Settings.Reserved, Overflow and SpreadLoad.
+	Reserved bool    `json:"reserved,omitempty"`
 	Overflow bool    `json:"overflow,omitempty"`
 	Load     float64 `json:"load,omitempty"`
 }

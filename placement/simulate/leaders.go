@@ -54,6 +54,7 @@ func (s *simulation) chooseLeaders() {
 		s.result.LeaderPolicies++
 		s.result.Activity.LeaderPolicies++
 	}
+	set.Reserved = set.LeaderPolicy == balancer.LeadersSpread && s.chooser.Reserves(&s.cluster)
 }
 
 // policies has the leader policies by their names in scenarios.
