@@ -65,10 +65,12 @@ func (p *Planner) divide(i int32, pieces int, why string) {
 		outside := func(key []byte) bool { return !r.Desc.Span.Contains(key) || bytes.Equal(key, r.Desc.Span.Start) }
 		keys = slices.DeleteFunc(slices.Clone(d.Keys), outside)
 	}
+	// The keys may answer an earlier plan, which overrated the range while the costs of others were unknown.
+	outdated := len(keys) >= pieces
 	switch {
 	case p.survey.marks[i]&(hasStep|busy|learning) != 0 || p.draft.full():
 		p.draft.refuse(i, -1, "waiting for another change of the range: "+why)
-	case len(keys) == 0 || p.c.Now-r.SplitAt < divideAgainAfter:
+	case len(keys) == 0 || outdated || p.c.Now-r.SplitAt < divideAgainAfter:
 		p.draft.refuse(i, -1, "waiting for its leader to sample split keys: "+why)
 		p.survey.marks[i] |= hasStep // a move waits, because another leader would have to start over
 	case p.c.Now-p.usage.trends.ResizedAt < divideAgainAfter:

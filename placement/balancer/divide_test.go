@@ -34,6 +34,7 @@ func TestDivide(t *testing.T) {
 		{"saturated", func(*Cluster) {}, 6, "sample split keys: a is saturated (100% CPU)"},
 		{"sampled", keys(key(1), key(2)), 6, "into 3 ranges"},
 		{"stale keys", keys(key(0)), 6, "sample split keys"},
+		{"too many keys", keys(key(1), key(2), key(3), key(4), key(5), key(6)), 6, "sample split keys"},
 		{"interrupted", keys(key(0), key(1), key(2)), 6, "into 3 ranges"},
 		{"crossed", func(c *Cluster) { c.Ranges[0].Division = &cost.Division{Obstacle: cost.Crossed} }, 6, "would cross"},
 		{"headroom", func(c *Cluster) { c.Nodes[0].UsedCPUs = 0.05 }, 0, "about 50% of what a node can lead"},

@@ -137,7 +137,7 @@ func (u *usage) leadLimit(i int32) float64 {
 	r := &u.ledger.reservation
 	share := u.lead(i, r.node)
 	if u.ledger.sparesSequencer(u.survey.pools[i]) {
-		share = max(u.leadership.even, u.leadership.largest)
+		share = max(share, u.leadership.even)
 	}
 	return (1 + r.burden) * share
 }
@@ -148,7 +148,11 @@ func (u *usage) protects(n, i, source int32) bool {
 	if !u.ledger.isReserved(n) || u.survey.ranges[i].idle() {
 		return false
 	}
-	return u.leadership.levels[source] <= returnFactor*u.leadLimit(i)
+	limit := u.leadLimit(i)
+	if u.ledger.sparesSequencer(u.survey.pools[i]) { // some node has to lead the busiest range
+		limit = max(limit, (1+u.ledger.reservation.burden)*u.leadership.largest)
+	}
+	return u.leadership.levels[source] <= returnFactor*limit
 }
 
 // freeSequencerNode plans transfers off the reserved node, until the scheduler has limit steps. If there are none, it may move
