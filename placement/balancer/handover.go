@@ -92,11 +92,10 @@ func (p *Planner) suitsSequencer(n int32) bool {
 	return a.CPUs >= spareBelow*home.CPUs && p.usage.other[n] < strainedFrom
 }
 
-// vacant reports whether node n leads next to nothing, and has more CPU time to spare than the reserved node.
+// vacant reports whether node n leads next to nothing. Its utilization does not tell: a node with CPU time to spare spends it
+// on smaller batches.
 func (p *Planner) vacant(n int32) bool {
-	u := &p.usage
-	leadsLittle := u.leadership.levels[n] < vacantBelow*u.leadership.even
-	return leadsLittle && u.reported[n] < spareBelow*u.reported[p.ledger.reservation.node]
+	return p.usage.leadership.levels[n] < vacantBelow*p.usage.leadership.even
 }
 
 // vacate returns a chain that takes the only busy range off node n, and ends at a vacant node, or nil. Such a chain leaves the
