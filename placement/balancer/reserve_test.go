@@ -70,7 +70,8 @@ func TestReservedNode(t *testing.T) {
 		{"a new leader", near, threeCopysets, func(c *Cluster) { c.Ranges[2].LeaderSince = c.Now }, ""},
 		{"a new planner", near, threeCopysets, func(c *Cluster) { c.HotSince = map[ids.NodeID]time.Duration{} }, ""},
 		{"a small voter", near, threeCopysets, func(c *Cluster) { c.Nodes[8].CPUs = 0.5 }, ""},
-		{"a busy voter", near, threeCopysets, func(c *Cluster) { c.Nodes[8].UsedCPUs = 0.95 }, ""},
+		{"a voter with other work", near, threeCopysets, func(c *Cluster) { c.Nodes[8].UsedCPUs, c.Nodes[7].UsedCPUs = 0.95, 0.6 }, ""},
+		{"every node uses all it has", near, threeCopysets, func(c *Cluster) { c.Nodes[8].UsedCPUs = 0.95 }, "1 lead i"},
 		{"an unreachable node", near, threeCopysets, func(c *Cluster) { c.Nodes[5].Live = false }, ""},
 		{"a preferred zone", near, threeCopysets, func(c *Cluster) { c.Settings.PreferredZone, c.Settings.Overflow = "1", true }, ""},
 	} {
