@@ -104,6 +104,63 @@ func TestLateClaimKeepsLockOfUncommittedAbort(t *testing.T) {
 	}
 }
 
+// A Commit that deletes a span leaves the anchor's own lock to a Resolve. If a successor applies that, the deposed leader
+// can be told to forget the outcome, and then abort the attempt itself. That must not release its readers.
+func TestDeposedAnchorKeepsLockOfForgottenCommit(t *testing.T) {
+	w := newStepWorld(t)
+	sr := w.ranges[0]
+	old := sr.leader()
+	w.do(3, putOf("a", "old"))
+	deletion := &pontoonpb.Effects{Span: keys("a")[0], Deletes: []*pontoonpb.SpanDelete{{Span: keys("a")[0], Count: 1}}}
+	commit := commitOf(1, w.prepared(3, 1, "a").Token)
+	commit.Effects = []*pontoonpb.Effects{deletion}
+	revision := w.do(3, commit).(*pontoonpb.CommitReply).Revision
+	claim := w.claim(3)
+	if len(claim.Locked) != 1 || int64(claim.Revision) < revision {
+		t.Fatalf("claim %+v, want one with the lock, at revision %d", claim, revision)
+	}
+
+	w.elect(sr, 1-sr.real)
+	w.pump()
+	resolve := resolveOf(1, "a", revision)
+	resolve.Effects = deletion
+	w.do(3, resolve)
+	w.submitTo(old, &pontoonpb.ForgetRequest{Attempt: attempt(1), Anchor: commit.Anchor})
+	w.pump()
+	w.submitTo(old, queryOf(1, true))
+	w.pump()
+	if old.lead.pipeline.Last() != claim.Index+2 {
+		t.Fatal("the deposed leader has not appended the Forget and the abort")
+	}
+
+	settle := w.submitTo(old, settleOf(claim.Revision, "a"))
+	w.pump()
+	if settle.answers > 0 && settle.err == nil {
+		t.Fatalf("the deposed leader has settled the lock: %v", settle.m)
+	}
+	w.learn(sr, old)
+	w.pump()
+	if settle.answers != 1 || !errors.As(settle.err, new(*ids.NotLeaderError)) {
+		t.Errorf("%d answers, error %v; want a redirection", settle.answers, settle.err)
+	}
+}
+
+// A Settle at a leader with quorum is released when the anchor's abort is committed.
+func TestSettleWaitsForAbortAtAnchor(t *testing.T) {
+	w := newStepWorld(t)
+	w.prepared(3, 1, "a")
+	w.do(3, putOf("b", "x"))
+	settle := w.begins(3, settleOf(w.claim(3).Revision, "a"))
+	if settle.answers > 0 {
+		t.Fatalf("settled an undecided transaction: %v, error %v", settle.m, settle.err)
+	}
+	w.expect("ABORTED", w.do(3, queryOf(1, true)))
+	w.answered(settle)
+	if claim := w.claim(3); len(claim.Locked) > 0 {
+		t.Errorf("claim %+v still lists the lock", claim)
+	}
+}
+
 // A Settle needs an exchange only if its revision is above the leader's claims.
 func TestSettleAtClaimNeedsNoExchange(t *testing.T) {
 	w := newStepWorld(t)

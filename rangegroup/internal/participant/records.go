@@ -22,9 +22,10 @@ type table struct {
 	prepared map[ids.Attempt]*preparedTxn
 	outcomes map[ids.Attempt]*outcome
 	// unsettled are the transactions that hold back claims: their Prepare is appended, and the step that ends them is
-	// not. A Resolve even has to be committed. Otherwise its entry could be lost with this leader, and a successor could
-	// write the transaction's versions at a greater log index, which a reader with the claim does not wait for.
-	// That includes an abort: once a successor has resolved a commit, the anchor forgets it and reports an abort.
+	// not. Unless that step is a Commit, it even has to be committed. Otherwise its entry could be lost with this leader,
+	// and a successor could write the transaction's versions at a greater log index, which a reader with the claim does
+	// not wait for. That includes an abort: once a successor has resolved a commit, the anchor forgets it, and aborts
+	// the attempt when it is queried.
 	unsettled map[ids.Attempt]*preparedTxn
 }
 

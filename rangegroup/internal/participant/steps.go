@@ -448,13 +448,14 @@ func (t *table) Appended(s *Step) {
 	if h := s.prepares; h.logged() {
 		t.unsettled[h.Attempt] = h
 	}
-	if h := s.ends; h != nil && s.decides != nil {
+	commits := s.decides != nil && s.decides.record.Committed
+	if h := s.ends; h != nil && commits {
 		delete(t.unsettled, h.Attempt)
 	}
 }
 
-// Committed does the same for Resolves, which have to be committed first: see table.unsettled. It reports whether a
-// transaction has stopped holding back claims.
+// Committed does the same for Resolves and aborts, which have to be committed first: see table.unsettled. It reports
+// whether a transaction has stopped holding back claims.
 func (p *Participant) Committed(s *Step) (settled bool) {
 	if s.Partial() {
 		s.continues.spanDeletion.sizer.committed = p.Clock.Now()
