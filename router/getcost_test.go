@@ -3,6 +3,7 @@ package router_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -64,5 +65,41 @@ func TestRemoteGetCosts(t *testing.T) {
 			}
 			report("%.3f calls, %.3f wake-ups and %.1f allocations per get; limits: %+v", calls, wakeups, allocations, tc)
 		})
+	}
+}
+
+// BenchmarkRemoteGets measures what a get of a range without a local replica costs both nodes, apart from the network and
+// the storage engine.
+func BenchmarkRemoteGets(b *testing.B) {
+	const wave = 64
+	c := clienttest.New(b, 4)
+	defer c.Close()
+	n := c.Nodes[outsideNode]
+	n.Client.Learn(c.Ranges()...)
+	requests := make([]*pb.RangeRequest, wave)
+	for i := range requests {
+		key := fmt.Sprintf("/load/%010d", i)
+		c.Nodes[leaderNode].Put(b, key, strings.Repeat("v", 256))
+		requests[i] = get(key)
+	}
+	var wg sync.WaitGroup
+	done := func(resp *pb.RangeResponse) {
+		if len(resp.GetKvs()) != 1 {
+			b.Errorf("a get returned %v", resp)
+		}
+		wg.Done()
+	}
+	b.ReportAllocs()
+	b.ResetTimer()
+	for left := b.N; left > 0; left -= wave {
+		gets := make([]router.Get, min(left, wave))
+		wg.Add(len(gets))
+		for i := range gets {
+			gets[i].Done = done
+			if !gets[i].Begin(context.Background(), n.Client, requests[i]) {
+				done(nil)
+			}
+		}
+		wg.Wait()
 	}
 }
