@@ -7,7 +7,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/flow/batching"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 )
 
@@ -35,7 +34,7 @@ type batch struct {
 	proof  *vouch.Proof // started after all readers had joined; if nil, the leader obtains the proof
 	claims []rangegroup.Claim
 	errs   []error
-	reply  *pontoonpb.GetsReply
+	reply  getsReply
 
 	// Set for its gets when it has ended.
 	ended time.Time

@@ -53,18 +53,15 @@ func (d *delayClass) observe(now time.Time, wait, rest time.Duration) {
 
 // classify updates the classes of a batch's ranges from its reply.
 func (b *batch) classify(took time.Duration) {
-	wait := func(item int) time.Duration {
-		return time.Duration(b.reply.Results[item].GetWaitUs()) * time.Microsecond
-	}
 	var longest time.Duration
-	for i := range b.reply.GetResults() {
-		longest = max(longest, wait(i))
+	for _, result := range b.reply.results {
+		longest = max(longest, result.wait)
 	}
 	if longest == 0 {
 		return
 	}
 	now := time.Now()
 	for _, g := range b.gets {
-		g.route.delay.observe(now, wait(g.item), took-longest)
+		g.route.delay.observe(now, b.reply.results[g.item].wait, took-longest)
 	}
 }

@@ -78,6 +78,7 @@
 //	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes
 //	plan.go          what each round of a read asks for; fetch.go: the calls of one round
 //	get.go           reads of one key; remoteget.go: on other nodes; batch.go batches them, and claims
+//	codec.go         calls that are encoded by hand; getscodec.go: batches of gets
 //	followers.go     reads at the followers of other nodes, and the fallback to the leader
 //	cold.go          reads of single keys that wait for the disk; scans.go: scans that wait for a CPU
 //	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads

@@ -23,14 +23,16 @@ func TestRemoteGetCosts(t *testing.T) {
 		keys                        int
 		follower                    bool
 		calls, wakeups, allocations float64 // per get
-	}{{wave, false, 0.01, 0.07, 14}, {wave, true, 0.02, 0.07, 14}, {1, false, 0.01, 0.07, 3.5}} {
+	}{{wave, false, 0.01, 0.07, 12}, {wave, true, 0.02, 0.07, 12}, {1, false, 0.01, 0.07, 4}} {
 		runGets(t, func(c *clienttest.Cluster) {
 			n, requests := c.Nodes[outsideNode], make([]*pb.RangeRequest, wave)
 			if tc.follower {
 				n.Meter.SetNear(outsideNode, followerNode)
 			}
 			for i := range requests {
-				requests[i] = get(fmt.Sprint("k", i%tc.keys))
+				key := fmt.Sprint("k", i%tc.keys)
+				c.Nodes[leaderNode].Put(t, key, "value")
+				requests[i] = get(key)
 			}
 			var wg sync.WaitGroup
 			var woken atomic.Int64

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"hash/maphash"
 	"sync"
 	"time"
@@ -13,9 +12,9 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/flow/batching"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/kvwire"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
-	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -98,7 +97,7 @@ func (c *confirmer) sendGets(sent *getsBatch) {
 	}
 	c.gets.leaders.send(sent.Context(c.ctx), b.gets[0].route, sent.To.Choice, CallGets, call, func(reply []byte, err error) {
 		if err == nil {
-			b.reply, err = decodeGets(reply, len(b.calls.items))
+			b.reply, err = decodeGetsReply(reply, len(b.calls.items))
 		}
 		sent.Finish(err)
 	})
@@ -116,22 +115,11 @@ func (gr *getRunner) overlap(f *batching.Flow) bool {
 func (gr *getRunner) returned(f *batching.Flow, b *batch, took time.Duration) {
 	n, interval := int(gr.outstanding.Load()), time.Duration(0)
 	if n > 1 {
-		interval = time.Duration(b.reply.GetPacingUs()) * time.Microsecond
+		interval = b.reply.pacing
 	}
 	f.Crowd.Returned(took, n)
 	f.Window.Throttle(interval)
 	b.classify(took)
-}
-
-func decodeGets(reply []byte, gets int) (*pontoonpb.GetsReply, error) {
-	var r pontoonpb.GetsReply
-	if err := proto.Unmarshal(reply, &r); err != nil {
-		return nil, fmt.Errorf("malformed gets reply: %w", err)
-	}
-	if len(r.Results) != gets {
-		return nil, fmt.Errorf("malformed gets reply: %d results for %d gets", len(r.Results), gets)
-	}
-	return &r, nil
 }
 
 // deliverGets hands the results of a completed batch to its gets.
@@ -164,17 +152,13 @@ func (b *batch) response(item int) (*pb.RangeResponse, error) {
 	if b.err != nil {
 		return nil, b.err
 	}
-	result := b.reply.Results[item]
-	if result.GetError() != nil {
-		return nil, wire.ErrorFromProto(result.GetError())
+	result := &b.reply.results[item]
+	if result.err != nil {
+		return nil, result.err
 	}
-	both := &struct {
-		resp   pb.RangeResponse
-		header pb.ResponseHeader
-	}{}
-	resp := &both.resp
-	resp.Header = &both.header
-	if err := (proto.UnmarshalOptions{Merge: true}).Unmarshal(result.GetResponse(), resp); err != nil || resp.Header.Revision == 0 {
+	// Without the copy, a response would keep its whole frame alive, and identical gets would share their values.
+	resp, err := kvwire.DecodeGet(bytes.Clone(result.response))
+	if err != nil || resp.Header.Revision == 0 {
 		return nil, errors.New("malformed gets reply: invalid response")
 	}
 	return resp, nil
@@ -187,15 +171,14 @@ func (c *Client) HandleGets(_ ids.NodeID, payload []byte, reply func([]byte, err
 		reply(nil, errNoRoom)
 		return
 	}
-	var call pontoonpb.GetsCall
-	gets, err := decodeGetsCall(payload, &call)
+	gets, leader, err := decodeGetsCall(payload)
 	if err != nil {
 		grant.Done()
 		reply(nil, status.Errorf(codes.InvalidArgument, "malformed gets call: %v", err))
 		return
 	}
 	s := &servedGets{reply: reply, pacing: c.Pace().Linger()}
-	s.mu.results, s.mu.left = make([]pontoonpb.GetResult, len(gets)), len(gets)
+	s.mu.results, s.mu.left = make([]servedResult, len(gets)), len(gets)
 	s.mu.grant, s.mu.room = grant, c.pieceBytes()
 	ctx, cancel := context.WithCancel(context.Background())
 	s.skipRest = cancel
@@ -204,37 +187,9 @@ func (c *Client) HandleGets(_ ids.NodeID, payload []byte, reply func([]byte, err
 		g.ctx, g.begun = ctx, now
 		g.Done = func(resp *pb.RangeResponse) { s.done(i, g, resp) }
 	}
-	if err := c.confirms.getHere(cmp.Or(ids.NodeID(call.Leader), c.self), gets...); err != nil {
+	if err := c.confirms.getHere(cmp.Or(leader, c.self), gets...); err != nil {
 		failGets(gets, err)
 	}
-}
-
-func decodeGetsCall(payload []byte, call *pontoonpb.GetsCall) ([]*Get, error) {
-	if err := proto.Unmarshal(payload, call); err != nil {
-		return nil, err
-	}
-	if len(call.Items) == 0 {
-		return nil, errors.New("expected at least one get")
-	}
-	gets := make([]*Get, len(call.Items))
-	all := make([]struct {
-		get Get
-		req pb.RangeRequest
-	}, len(gets))
-	for i, it := range call.Items {
-		g, req := &all[i].get, &all[i].req
-		if err := proto.Unmarshal(it.Request, req); err != nil {
-			return nil, err
-		}
-		if !isGet(req) || eval.CheckRange(req) != nil {
-			return nil, errors.New("expected linearizable reads of one key")
-		}
-		g.req, g.span, g.auth = req, userSpan(req.Key, nil), it.Auth
-		g.of = confirmItem{ids.RangeID(it.RangeId), ids.Generation(it.Generation)}
-		g.duplicates = int(min(it.Duplicates, batchGetsMax))
-		gets[i] = g
-	}
-	return gets, nil
 }
 
 var errNoRoom error = &ids.UnavailableError{Reason: "no room in the reply to a batch of gets"}
@@ -246,7 +201,7 @@ type servedGets struct {
 	skipRest context.CancelFunc // fails the gets that have not been read yet
 	mu       struct {
 		sync.Mutex
-		results []pontoonpb.GetResult
+		results []servedResult
 		left    int // gets without a result
 		room    int // bytes that the reply may still take
 		grant   budget.Grant
@@ -255,21 +210,20 @@ type servedGets struct {
 
 // done takes a get's response, or the reason why it has none. The last one sends the reply.
 func (s *servedGets) done(i int, g *Get, resp *pb.RangeResponse) {
-	var response []byte
-	var err error
+	var result servedResult
+	responseBytes := 0
 	if resp == nil {
-		err = *g.why.Load()
+		result = resultOf(getResultError, declined(*g.why.Load()), g.waited)
 	} else {
-		response, err = proto.Marshal(resp)
+		result = resultOf(getResultResponse, resp, g.waited)
+		responseBytes = result.size
 	}
 	s.mu.Lock()
-	if n := len(response); n > s.mu.room || n > 0 && !s.mu.grant.More(pieceCopies*int64(n)) {
-		response, err = nil, errNoRoom
+	if responseBytes > 0 && !s.reserveLocked(responseBytes) {
+		result = resultOf(getResultError, declined(errNoRoom), g.waited)
 		s.skipRest()
 	}
-	s.mu.room -= len(response)
-	s.mu.results[i].Response, s.mu.results[i].Error = response, declined(err)
-	s.mu.results[i].WaitUs = uint32(g.waited.Microseconds())
+	s.mu.results[i] = result
 	s.mu.left--
 	last := s.mu.left == 0
 	s.mu.Unlock()
@@ -278,18 +232,21 @@ func (s *servedGets) done(i int, g *Get, resp *pb.RangeResponse) {
 	}
 	s.skipRest()
 	defer s.mu.grant.Done()
-	m := &pontoonpb.GetsReply{Results: make([]*pontoonpb.GetResult, len(s.mu.results)), PacingUs: uint32(s.pacing.Microseconds())}
-	for i := range m.Results {
-		m.Results[i] = &s.mu.results[i]
+	s.reply(encodeGetsReply(s.mu.results, s.pacing))
+}
+
+// reserveLocked takes the room in the reply and the memory for a response. It returns false if either is lacking.
+func (s *servedGets) reserveLocked(size int) bool {
+	if size > s.mu.room || !s.mu.grant.More(pieceCopies*int64(size)) {
+		return false
 	}
-	s.reply(proto.Marshal(m))
+	s.mu.room -= size
+	return true
 }
 
 // declined encodes the error of one get. Only an error about the leader or the range changes the caller's route.
 func declined(err error) *pontoonpb.Error {
 	switch {
-	case err == nil:
-		return nil
 	case errors.Is(err, errExpired):
 		err = &ids.NotLeaderError{} // another replica may lead by now
 	case !ids.Retryable(err):

@@ -112,33 +112,59 @@ var errMalformed = errors.New("malformed range response")
 
 // Decode decodes a RangeResponse into an empty one, and skips unknown fields. Its keys and values share the memory of
 // b, so any of them keeps all of b alive.
-func Decode(b []byte, resp *pb.RangeResponse) (err error) {
+func Decode(b []byte, resp *pb.RangeResponse) error {
 	n := 0
-	valid := protoscan.Fields(b, func(field protowire.Number, _ uint64, _ []byte) {
+	protoscan.Fields(b, func(field protowire.Number, _ uint64, _ []byte) { // decode reports a malformed message
 		if field == fieldKvs {
 			n++
 		}
 	})
-	if !valid {
-		return errMalformed
-	}
-	kvs := make([]mvccpb.KeyValue, n)
 	resp.Kvs = make([]*mvccpb.KeyValue, 0, n)
-	protoscan.Fields(b, func(field protowire.Number, v uint64, b []byte) {
+	return decode(b, resp, make([]mvccpb.KeyValue, n))
+}
+
+// DecodeGet is Decode for the response to a read of one key. It makes a single allocation. The response always has a
+// header.
+func DecodeGet(b []byte) (*pb.RangeResponse, error) {
+	all := &struct {
+		resp   pb.RangeResponse
+		header pb.ResponseHeader
+		kvs    [1]mvccpb.KeyValue
+		list   [1]*mvccpb.KeyValue
+	}{}
+	all.resp.Header = &all.header
+	all.resp.Kvs = all.list[:0]
+	if err := decode(b, &all.resp, all.kvs[:]); err != nil {
+		return nil, err
+	}
+	return &all.resp, nil
+}
+
+// decode decodes a response whose keys fit into kvs.
+func decode(b []byte, resp *pb.RangeResponse, kvs []mvccpb.KeyValue) (err error) {
+	valid := protoscan.Fields(b, func(field protowire.Number, v uint64, b []byte) {
 		switch {
 		case err != nil:
 		case field == fieldHeader:
-			resp.Header = &pb.ResponseHeader{}
+			if resp.Header == nil {
+				resp.Header = &pb.ResponseHeader{}
+			}
 			err = proto.Unmarshal(b, resp.Header)
+		case field == fieldKvs && len(resp.Kvs) == len(kvs):
+			err = errMalformed
 		case field == fieldKvs:
 			kv := &kvs[len(resp.Kvs)]
-			resp.Kvs, err = append(resp.Kvs, kv), decodeKV(b, kv)
+			resp.Kvs = append(resp.Kvs, kv)
+			err = decodeKV(b, kv)
 		case field == fieldMore:
 			resp.More = v != 0
 		case field == fieldCount:
 			resp.Count = int64(v)
 		}
 	})
+	if !valid {
+		return errMalformed
+	}
 	return err
 }
 

@@ -76,3 +76,24 @@ func TestValuesAreShared(t *testing.T) {
 		t.Errorf("appending to a key changed the message: %v", err)
 	}
 }
+
+func TestDecodeGet(t *testing.T) {
+	for seed := range uint64(200) {
+		resp := randomResponse(rand.New(rand.NewPCG(seed, 0)))
+		resp.Header = &pb.ResponseHeader{Revision: int64(seed)}
+		body, _ := proto.Marshal(resp)
+		got, err := DecodeGet(body)
+		if len(resp.Kvs) > 1 {
+			if err == nil {
+				t.Fatalf("seed %d: accepted %d keys", seed, len(resp.Kvs))
+			}
+			continue
+		}
+		if err != nil || !proto.Equal(got, resp) {
+			t.Fatalf("seed %d: decoding differs: %v", seed, err)
+		}
+		if allocs := testing.AllocsPerRun(10, func() { _, _ = DecodeGet(body) }); allocs > 1 {
+			t.Fatalf("seed %d: %v allocations", seed, allocs)
+		}
+	}
+}
