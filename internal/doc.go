@@ -13,7 +13,7 @@
 //	testing/    support for tests
 //	clock       monotonic time
 //	retry       backoff
-//	tasks       counts a service's goroutines
+//	tasks       counts a service's goroutines, and reuses them
 //	ordered     B-trees
 //	extsort     sorts more records than fit in memory
 //	spanindex   finds the spans that overlap a span

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/api/intake"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/encoding"
@@ -64,9 +65,9 @@ func (uncounted) Add(float64) {}
 type Server struct {
 	cfg     Config
 	methods map[string]*method // by full name; not changed once the server serves
-	work    chan func()        // hands work to idle workers
-	done    chan struct{}      // closed by Stop
-	wg      sync.WaitGroup     // counts readers, workers, and fast-path calls
+	workers *tasks.Pool
+	done    chan struct{}  // closed by Stop
+	wg      sync.WaitGroup // counts readers and fast-path calls
 
 	// Each call begins with a receive window of initialWindow. A stream with many requests then gets streamWindow.
 	initialWindow, streamWindow uint32
@@ -115,7 +116,7 @@ func New(cfg Config) *Server {
 	}
 	return &Server{
 		initialWindow: initial, streamWindow: uint32(min(uint64(cfg.StreamWindow), 8*uint64(initial))),
-		cfg: cfg, methods: map[string]*method{}, work: make(chan func()), done: make(chan struct{}),
+		cfg: cfg, methods: map[string]*method{}, workers: tasks.NewPool(), done: make(chan struct{}),
 		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, empty: make(chan struct{}),
 	}
 }
@@ -240,34 +241,8 @@ func (s *Server) serve(raw net.Conn) {
 	}
 }
 
-// workerIdle is how long a worker waits for more work before it exits. Reusing it avoids growing a new goroutine's
-// stack.
-const workerIdle = 5 * time.Second
-
-// run has a worker run f, or a new one if all are busy.
-func (s *Server) run(f func()) {
-	select {
-	case s.work <- f:
-		return
-	default:
-	}
-	s.wg.Go(func() {
-		f()
-		idle := time.NewTimer(workerIdle)
-		defer idle.Stop()
-		for {
-			select {
-			case f := <-s.work:
-				f()
-				idle.Reset(workerIdle)
-			case <-idle.C:
-				return
-			case <-s.done:
-				return
-			}
-		}
-	})
-}
+// run has a worker run f.
+func (s *Server) run(f func()) { s.workers.Run(f) }
 
 // close accepts no more connections, and returns those that are open.
 func (s *Server) close() (open []*conn) {
@@ -318,4 +293,5 @@ func (s *Server) Stop() {
 		c.fail(context.Canceled)
 	}
 	s.wg.Wait()
+	s.workers.Close()
 }
