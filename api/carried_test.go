@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	dto "github.com/prometheus/client_model/go"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -173,5 +174,29 @@ func TestLocate(t *testing.T) {
 	svc := g.node.services
 	if svc.locate(t.Context(), put("b", "1"), 1) != nil || svc.locate(t.Context(), &pb.LeaseGrantRequest{}, 0) != nil {
 		t.Error("a client is told what it knows, or the range of no key")
+	}
+}
+
+// TestLocateWithoutReplica: a node that forwards a call names the leader, even if its first guess was right. Otherwise the
+// client would keep sending its calls to that node.
+func TestLocateWithoutReplica(t *testing.T) {
+	for _, leader := range []ids.NodeID{1, 2} { // the first guess is node 1
+		for name, req := range map[string]proto.Message{"Range": get("k"), "Put": put("k", "v"), "DeleteRange": nil} {
+			fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
+				c.Lead(ids.FirstUserRange, leader)
+				n := c.nodes[4]
+				fast := fastPathCalls(t, n, Config{})["/etcdserverpb.KV/"+name]
+				n.Client.Learn(c.Ranges()...)
+				var err error
+				if call := newCall(t.Context(), t); fast != nil && fast.Begin(call, req) {
+					err = (<-call.answers).err
+				} else {
+					_, err = n.services.KV().DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("k")})
+				}
+				if r := n.services.locate(t.Context(), get("k"), 4); err != nil || r.GetLeader() != uint64(leader) {
+					t.Errorf("after a %s with error %v, the range is %v; want leader %v", name, err, r, leader)
+				}
+			})
+		}
 	}
 }

@@ -44,6 +44,14 @@ type Route struct {
 	hubUntil atomic.Int64
 }
 
+// confirmLeader records that a node has responded as the range's leader. Only a wrong guess returns a hint, so the leader
+// would otherwise stay unknown after a correct one, and clients would never be told where to send their calls.
+func (r *Route) confirmLeader(node ids.NodeID) {
+	if r.leader.Load() == 0 { // every request gets here, and a load is cheaper than a failed swap
+		r.leader.CompareAndSwap(0, uint64(node))
+	}
+}
+
 // Readable reports whether a node has a replica of a range that can serve reads. A learner does not count: it
 // may be far behind, or not exist yet.
 func Readable(d *ids.Descriptor, node ids.NodeID) bool {

@@ -80,7 +80,7 @@ func (c *Client) claimed(cl *Claimed, claim rangegroup.Claim, err error, done fu
 			err = unreachable(r.desc.ID, by, err)
 		}
 	} else {
-		r.leader.CompareAndSwap(0, uint64(by)) // if the leader was only a guess, its response has confirmed it
+		r.confirmLeader(by)
 	}
 	cl.Claim, cl.Err = claim, err
 	done(cl)
@@ -162,7 +162,7 @@ func (c *Client) FindLeader(ctx context.Context, r *Route) {
 	if _, err := c.confirms.join(r.desc.ID, r.desc.Generation, asked).wait(ctx); err != nil {
 		c.HandleError(err, r, asked)
 	} else {
-		r.leader.CompareAndSwap(0, uint64(asked))
+		r.confirmLeader(asked)
 	}
 }
 

@@ -62,7 +62,7 @@ func (c *Client) probeReplica(ctx context.Context, d *ids.Descriptor, at replica
 	}
 	switch {
 	case err == nil:
-		c.RouteOf(d).leader.CompareAndSwap(0, uint64(at.Leader)) // if the leader was a guess, its claim has confirmed it
+		c.RouteOf(d).confirmLeader(at.Leader)
 		return replicas.Served
 	case isResponse(err):
 		if !at.Follower() {

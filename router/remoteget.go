@@ -141,6 +141,7 @@ func (gr *getRunner) deliverGets(b *batch, err error) {
 			}
 			var t timing
 			t.remote.add(b.ended.Sub(g.begun), g.route, g.asked.Node)
+			g.route.confirmLeader(g.asked.Leader)
 			gr.metrics.served(g.asked)
 			g.succeed(gr, resp, &t)
 		}

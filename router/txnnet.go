@@ -192,7 +192,7 @@ func (s *step) receive(a answer) error {
 	case a.err != nil:
 		return a.err
 	}
-	r.leader.CompareAndSwap(0, uint64(s.node)) // a correct guess returns no hint, so cache it here
+	r.confirmLeader(s.node)
 	if a.message != nil {
 		return take(s.reply, a.message, r)
 	}

@@ -116,6 +116,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 			t.asked = asked
 			var a answer
 			if a, outstanding = c.attempt(ctx, w, m, r, asked); a.err == nil {
+				r.confirmLeader(asked)
 				return a.message, nil
 			}
 			if err = a.err; rangegroup.ManyWrites(err) {
