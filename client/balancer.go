@@ -36,8 +36,9 @@ type conn struct {
 	sub   balancer.SubConn
 	ready atomic.Bool
 	// These are guarded by nodes.mu.
-	stream *stream // nil: none takes calls
-	retry  int64   // when another stream may be opened (see monotonic); never: not on this connection
+	stream  *stream // nil: none takes calls
+	opening bool    // the node has yet to respond on a new stream
+	retry   int64   // when another stream may be opened (see monotonic); never: not on this connection
 }
 
 // watchedConn is what the round robin uses. It sees which connections there are.

@@ -64,6 +64,27 @@ func TestFullStream(t *testing.T) {
 	until(t, "only one stream is left", func() bool { return s.open.Load() == 1 })
 }
 
+// TestStreamsOpenIndependently: while one node does not respond on a new stream, another's full streams are replaced.
+func TestStreamsOpenIndependently(t *testing.T) {
+	mute, healthy := start(t, 1, true), start(t, 2, true)
+	mute.mute.Store(true)
+	c := dial(t, nil, mute, healthy)
+	until(t, "the mute node gets a stream", func() bool {
+		mustPut(t, c, "a")
+		return mute.open.Load() == 1
+	})
+	before, value := healthy.streams.Load(), strings.Repeat("v", carriedMax/2)
+	until(t, "full streams are replaced", func() bool {
+		if _, err := c.Put(t.Context(), "a", value); err != nil {
+			t.Fatal(err)
+		}
+		return healthy.streams.Load() >= before+3
+	})
+	if n := mute.streams.Load(); n != 1 {
+		t.Errorf("the mute node got %d streams, so the other has waited for a timeout", n)
+	}
+}
+
 // TestUnknownMethod: a server without the method is asked once on a connection, and gets plain calls.
 func TestUnknownMethod(t *testing.T) {
 	old, young := start(t, 1, false), start(t, 2, true)

@@ -15,8 +15,8 @@
 // robin. Connections of our own would need clientv3's credentials, which an option does not get to see.
 //
 // A node says on its stream which id it has, and names leaders by their ids. So it does not matter whether
-// endpoints are spelled like the client URLs of the nodes, or are proxies. To find a leader, streams are
-// opened on one connection after the other. If no endpoint leads to it, any other node forwards the call.
+// endpoints are spelled like the client URLs of the nodes, or are proxies. To find the leaders, a stream is
+// opened on every connection. If no endpoint leads to a leader, any other node forwards the call.
 //
 // # Rules
 //

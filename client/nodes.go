@@ -41,12 +41,11 @@ type nodes struct {
 	next              atomic.Uint32             // for turns
 	explored          atomic.Int64              // before this time no stream is opened; see monotonic
 
-	mu      sync.Mutex
-	conns   map[balancer.SubConn]*conn // guarded by mu
-	cc      *grpc.ClientConn           // guarded by mu; nil until the interceptor has seen it
-	forget  func()                     // guarded by mu: makes the interceptor forget cc; or nil
-	opening bool                       // guarded by mu: one stream at a time
-	closed  bool                       // guarded by mu
+	mu     sync.Mutex
+	conns  map[balancer.SubConn]*conn // guarded by mu
+	cc     *grpc.ClientConn           // guarded by mu; nil until the interceptor has seen it
+	forget func()                     // guarded by mu: makes the interceptor forget cc; or nil
+	closed bool                       // guarded by mu
 }
 
 // keep makes these the nodes of a grpc.ClientConn until that is closed.
@@ -100,19 +99,21 @@ func (n *nodes) choose(r *request, now time.Time) *stream {
 	return nil
 }
 
-// explore opens a stream on a connection without one, or whose stream is full.
+// explore opens a stream on each connection that has none, or a full one. They open independently, because a slow node
+// must not keep the others from replacing their full streams.
 func (n *nodes) explore(now time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.explored.Store(monotonic(now.Add(retryAfter)))
-	if n.opening || n.closed {
+	if n.closed {
 		return
 	}
 	for _, c := range n.conns {
-		if c.ready.Load() && (c.stream == nil || c.stream.full.Load()) && monotonic(now) >= c.retry {
-			n.opening = true
+		needsStream := c.stream == nil || c.stream.full.Load()
+		mayOpen := c.ready.Load() && !c.opening && monotonic(now) >= c.retry
+		if needsStream && mayOpen {
+			c.opening = true
 			n.wg.Go(func() { n.open(c) })
-			return
 		}
 	}
 }
@@ -140,10 +141,9 @@ func (n *nodes) open(wanted *conn) {
 	s := newStream(n, wanted, ss, first.Node)
 	n.mu.Lock()
 	full := wanted.stream
-	n.opening, wanted.stream = false, s
+	wanted.opening, wanted.stream = false, s
 	all := append([]*stream{s}, without(*n.streams.Load(), full)...)
 	n.streams.Store(&all)
-	n.explored.Store(0) // the next one need not wait
 	n.mu.Unlock()
 	if full != nil {
 		full.retire()
@@ -155,7 +155,7 @@ func (n *nodes) open(wanted *conn) {
 func (n *nodes) failed(c *conn, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.opening = false
+	c.opening = false
 	n.explored.Store(0)
 	if c.retry = monotonic(time.Now().Add(retryAfter)); status.Code(err) == codes.Unimplemented {
 		c.retry = never

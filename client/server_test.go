@@ -33,6 +33,7 @@ type server struct {
 	streams atomic.Int64
 	open    atomic.Int64 // of these
 	logins  atomic.Int64
+	mute    atomic.Bool // it does not respond on new streams
 }
 
 // answerer answers a carried request. Nil: there is no answer. An error ends the stream.
@@ -63,6 +64,10 @@ func (s *server) Carry(ss grpc.BidiStreamingServer[callspb.Requests, callspb.Ans
 	s.streams.Add(1)
 	s.open.Add(1)
 	defer s.open.Add(-1)
+	if s.mute.Load() {
+		<-ss.Context().Done()
+		return nil
+	}
 	if err := ss.Send(&callspb.Answers{Node: s.node}); err != nil {
 		return err
 	}
