@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/pontoon-kv/pontoon/api/carry"
+	"github.com/pontoon-kv/pontoon/api/grpcserver"
 	"github.com/pontoon-kv/pontoon/api/sendbuf"
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
@@ -12,12 +13,12 @@ import (
 	"google.golang.org/grpc"
 )
 
-// newCarry makes the service for package client. Its calls pass the interceptors of a unary call.
-func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
+// newCarry makes the service for package client. Its calls take the same paths as unary calls.
+func (s *Server) newCarry(fastPath map[string]*grpcserver.Quick, unary grpc.UnaryServerInterceptor) *carry.Server {
 	c := carry.New(carry.Config{
 		Unary: unary, Codec: sendbuf.NewCodec(), Node: uint64(s.svc.self), Locate: s.svc.locate,
 		Shutdown: s.svc.shutdown, MaxCalls: int(s.cfg.MaxConcurrentStreams), MaxBytes: s.memoryShare(16),
-		Intake: s.intake,
+		Intake: s.intake, Quick: fastPath,
 	})
 	s.svc.Register(c)
 	return c

@@ -55,7 +55,7 @@ func unlessTraced(methods map[string]*grpcserver.Quick, s Sampler) {
 			if !traced && begin(call, req) {
 				return true
 			}
-			grpcserver.AddValues(call, func(ctx context.Context) context.Context { return s.WithDecision(ctx, traced) })
+			call.AddValues(func(ctx context.Context) context.Context { return s.WithDecision(ctx, traced) })
 			return false
 		}
 	}

@@ -122,6 +122,9 @@ func TestOnlyTracedCallsLeaveTheFastPath(t *testing.T) {
 	n.get(t, get("k"))
 	s, err := NewServer(serving(ServerConfig{
 		Sampler: sampler,
+		TraceStream: func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, h grpc.StreamHandler) error {
+			return h(srv, ss)
+		},
 		Trace: func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
 			seen <- ctx.Value(sampler)
 			return h(ctx, req)
@@ -141,27 +144,32 @@ func TestOnlyTracedCallsLeaveTheFastPath(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = conn.Close() }()
-	kv := pb.NewKVClient(conn)
 	list := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")}
-	var got []string
-	note := func(_ any, err error) {
-		if err != nil {
-			t.Fatal(err)
+	carried := carryOver(t.Context(), t, conn)
+	for name, invoke := range map[string]func(method string, req, resp proto.Message) error{
+		"plain":   func(method string, req, resp proto.Message) error { return conn.Invoke(t.Context(), method, req, resp) },
+		"carried": func(method string, req, resp proto.Message) error { return carried.call(t, method, req, resp) },
+	} {
+		var got []string
+		note := func(err error) {
+			if err != nil {
+				t.Fatal(err)
+			}
+			select {
+			case decision := <-seen:
+				got = append(got, fmt.Sprint(decision))
+			default:
+				got = append(got, "fast")
+			}
 		}
-		select {
-		case decision := <-seen:
-			got = append(got, fmt.Sprint(decision))
-		default:
-			got = append(got, "fast")
+		for _, r := range []*pb.RangeRequest{get("k"), get("k"), list, list} {
+			note(invoke(pb.KV_Range_FullMethodName, r, &pb.RangeResponse{}))
 		}
-	}
-	for _, r := range []*pb.RangeRequest{get("k"), get("k"), list, list} {
-		note(kv.Range(t.Context(), r))
-	}
-	for range 2 {
-		note(kv.Put(t.Context(), put("k", "v")))
-	}
-	if want := "[fast true false true fast true]"; fmt.Sprint(got) != want {
-		t.Errorf("the tracer saw %v, want %s", got, want)
+		for range 2 {
+			note(invoke(pb.KV_Put_FullMethodName, put("k", "v"), &pb.PutResponse{}))
+		}
+		if want := "[fast true false true fast true]"; fmt.Sprint(got) != want {
+			t.Errorf("%s calls: the tracer saw %v, want %s", name, got, want)
+		}
 	}
 }

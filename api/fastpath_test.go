@@ -42,6 +42,10 @@ func (c *waitingCall) Answer(resp any, err error) { c.answers <- fastPathRespons
 func (c *waitingCall) Run(f func())               { c.ran.Add(1); go f() }
 func (c *waitingCall) Notify(e grpcserver.Ender)  { c.ender = e }
 
+func (c *waitingCall) AddValues(add func(context.Context) context.Context) {
+	c.Context = add(c.Context)
+}
+
 // revision returns the revision of a put that has succeeded, or 0.
 func (c *waitingCall) revision(want string) int64 {
 	c.t.Helper()

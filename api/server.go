@@ -164,8 +164,9 @@ func NewServer(cfg ServerConfig, svc *Services) (*Server, error) {
 	}
 	s.grpc = s.newGRPCGo(s.earlyUnary(unary), s.holdOwnerStream(stream), seen)
 	s.direct = s.grpc
+	fastPath := s.newFastPath(in)
 	if !cfg.GRPCGo {
-		s.fast = s.newFast(in, unary, stream, seen)
+		s.fast = s.newFast(fastPath, unary, stream, seen)
 		svc.Register(s.fast)
 		s.direct = s.fast
 	}
@@ -188,7 +189,7 @@ func NewServer(cfg ServerConfig, svc *Services) (*Server, error) {
 	}
 	s.recipes = concurrency.New(svc.shutdown, s.own.Conn, svc.guard)
 	s.recipes.Register(s.grpc)
-	carried := s.newCarry(unary)
+	carried := s.newCarry(fastPath, unary)
 	callspb.RegisterCallsServer(s.grpc, carried)
 	s.calls.announce(s.grpc.GetServiceInfo())
 	if s.fast != nil {
@@ -401,19 +402,23 @@ func (s *Server) secure(l net.Listener) (net.Listener, error) {
 	return tlsserve.Listen(l, c, s.refused), nil
 }
 
+// newFastPath returns the methods that have a fast path, or nil if tracing has to see every call.
+func (s *Server) newFastPath(in *interceptor) map[string]*grpcserver.Quick {
+	if s.cfg.Trace != nil && s.cfg.Sampler == nil {
+		return nil
+	}
+	methods := fastPathMethods(in, s.unsent)
+	if s.cfg.Trace != nil {
+		unlessTraced(methods, s.cfg.Sampler)
+	}
+	return methods
+}
+
 // newFast creates the grpcserver.Server, which needs less CPU than grpc-go.
 func (s *Server) newFast(
-	in *interceptor, unary grpc.UnaryServerInterceptor, stream grpc.StreamServerInterceptor, seen traffic,
+	fastPath map[string]*grpcserver.Quick, unary grpc.UnaryServerInterceptor, stream grpc.StreamServerInterceptor, seen traffic,
 ) *grpcserver.Server {
 	c := &s.cfg
-	var fastPath map[string]*grpcserver.Quick
-	switch {
-	case c.Trace == nil:
-		fastPath = fastPathMethods(in, s.unsent)
-	case c.Sampler != nil:
-		fastPath = fastPathMethods(in, s.unsent)
-		unlessTraced(fastPath, c.Sampler)
-	}
 	return grpcserver.New(grpcserver.Config{
 		Credentials: s.unsent.Credentials(guard.Credentials()), HTTP: http.HandlerFunc(s.serveWeb),
 		Unary: unary, Stream: stream, Codec: sendbuf.NewCodec(), Quick: fastPath,

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/api/grpcserver"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -403,5 +404,92 @@ func TestShutdown(t *testing.T) {
 	}
 	if m, err := ss.Recv(); !errors.Is(err, io.EOF) {
 		t.Errorf("the end of the stream: %v, %v", m, err)
+	}
+}
+
+// withFastPuts gives puts a fast path, which hands its calls to the test. It declines the key "slow".
+func withFastPuts(begun chan<- grpcserver.Waiting) func(*Config) {
+	return func(c *Config) {
+		c.Quick = map[string]*grpcserver.Quick{pb.KV_Put_FullMethodName: {
+			New: func() proto.Message { return &pb.PutRequest{} },
+			Begin: func(call grpcserver.Waiting, req proto.Message) bool {
+				if string(req.(*pb.PutRequest).Key) == "slow" {
+					return false
+				}
+				begun <- call
+				return true
+			},
+		}}
+	}
+}
+
+// TestFastPath: only declined calls get a handler. The stream outlasts the client's last request until all calls are
+// answered.
+func TestFastPath(t *testing.T) {
+	kv := &service{put: func(_ context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
+		if string(r.Key) != "slow" {
+			t.Errorf("the handler got %v", r)
+		}
+		return &pb.PutResponse{}, nil
+	}}
+	begun := make(chan grpcserver.Waiting, 1)
+	conn, _ := serve(t, kv, withFastPuts(begun))
+	ss := open(t.Context(), t, conn)
+	send(t, ss, &callspb.Requests{Requests: []*callspb.Request{put(1, "fast"), put(2, "slow")}})
+	if err := ss.CloseSend(); err != nil {
+		t.Fatal(err)
+	}
+	if m := receive(t, ss); len(m.Answers) != 1 || m.Answers[0].Id != 2 {
+		t.Errorf("the first answer is %v", m)
+	}
+	call := <-begun
+	call.Answer(nil, rpctypes.ErrGRPCLeaseNotFound)
+	if a := receive(t, ss).Answers[0]; a.Id != 1 || !errors.Is(errorOf(t, a), rpctypes.ErrGRPCLeaseNotFound) {
+		t.Errorf("the second answer is %v", a)
+	}
+	if m, err := ss.Recv(); !errors.Is(err, io.EOF) {
+		t.Errorf("the end of the stream: %v, %v", m, err)
+	}
+	ran := make(chan struct{})
+	call.Run(func() { close(ran) }) // the gets of other streams may share the goroutine of a call that has ended
+	<-ran
+}
+
+// abandoned answers a fast-path call that has ended, and reports why it has.
+type abandoned struct {
+	call grpcserver.Waiting
+	why  chan<- error
+}
+
+func (a abandoned) Ended() {
+	a.why <- a.call.Err()
+	a.call.Answer(nil, a.call.Err())
+}
+
+// TestFastPathEnds is TestEnds for calls without a goroutine.
+func TestFastPathEnds(t *testing.T) {
+	begun, why := make(chan grpcserver.Waiting, 1), make(chan error, 1)
+	conn, _ := serve(t, &service{}, withFastPuts(begun))
+	ctx, leave := context.WithCancel(t.Context())
+	defer leave()
+	ss := open(ctx, t, conn)
+	short := put(1, "short")
+	short.TimeoutUs = 1000
+	for _, tc := range []struct {
+		request *callspb.Request
+		end     func()
+		want    error
+	}{
+		{short, func() {}, context.DeadlineExceeded},
+		{put(2, "canceled"), func() { send(t, ss, &callspb.Requests{Canceled: []uint64{2}}) }, context.Canceled},
+		{put(3, "left"), leave, context.Canceled},
+	} {
+		send(t, ss, &callspb.Requests{Requests: []*callspb.Request{tc.request}})
+		call := <-begun
+		call.Notify(abandoned{call, why})
+		tc.end()
+		if err := <-why; !errors.Is(err, tc.want) {
+			t.Errorf("call %d has ended with %v, want %v", tc.request.Id, err, tc.want)
+		}
 	}
 }

@@ -36,37 +36,37 @@ type answer struct {
 	bytes  int             // what it counts for unsentMax
 }
 
-// send sends an answer. If another goroutine sends already, it leaves that to it.
-func (c *stream) send(a *answer) {
+// sendLocked queues an answer.
+func (c *stream) sendLocked(a *answer) {
 	// A large answer must not stop the small ones behind it. Its memory is limited elsewhere: the codec's
 	// buffers count until they are free.
 	a.bytes = answerBytes + len(a.status) + min(a.data.Len(), messageMax)
-	c.mu.Lock()
 	c.answers = append(c.answers, a)
 	c.unsent += a.bytes
-	c.mu.Unlock()
-	c.flush()
+	c.startWriterLocked()
 }
 
 // close asks the client to leave.
 func (c *stream) close() {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.closing = true
-	c.mu.Unlock()
-	c.flush()
+	c.startWriterLocked()
 }
 
-// flush sends until there is nothing left.
-func (c *stream) flush() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.writing {
-		return
+// startWriterLocked has a worker send the output. The caller may be a Raft worker, which must not wait for a client.
+func (c *stream) startWriterLocked() {
+	if !c.writing {
+		c.writing = true
+		c.workers.Run(c.write)
 	}
-	c.writing = true
-	c.mu.Unlock()
+}
+
+// write sends until there is nothing left.
+func (c *stream) write() {
 	runtime.Gosched() // others may have an answer, too
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	var rest, spare []*answer
 	var err error
 	for len(rest) > 0 || len(c.answers) > 0 || c.closing {

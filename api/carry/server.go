@@ -1,7 +1,7 @@
 // Package carry serves the calls of package client: many unary calls that come over one stream.
 //
-//	client ─► Carry: reads the stream ─► worker: the method's handler, with all interceptors ─► answers
-//	   ▲                                                                                          │
+//	client ─► Carry: reads the stream ─┬─► the method's fast path ─────────────────────────┬─► answers
+//	   ▲                               └─► worker: the method's handler, with interceptors ┘      │
 //	   └────────────────── one worker at a time writes what all of them have to send ◄────────────┘
 //
 // Each call has a context of its own, with the metadata, the deadline and the cancellation that its client
@@ -15,6 +15,7 @@ import (
 	"context"
 	"reflect"
 
+	"github.com/pontoon-kv/pontoon/api/grpcserver"
 	"github.com/pontoon-kv/pontoon/api/intake"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"google.golang.org/grpc"
@@ -25,12 +26,14 @@ import (
 // Config configures a Server.
 type Config struct {
 	Unary grpc.UnaryServerInterceptor
+	// Quick has the methods, by full name, whose calls need no goroutine of their own.
+	Quick map[string]*grpcserver.Quick
 	// Codec encodes the answers.
 	Codec encoding.CodecV2
 	// Node is the id of this node.
 	Node uint64
 	// Locate returns the range of a successful request if its leader is not the one that the client named, and
-	// otherwise nil.
+	// otherwise nil. It must not block.
 	Locate func(ctx context.Context, req any, leader uint64) *callspb.Range
 	// Shutdown ends when the node begins to stop. Clients are told to leave then.
 	Shutdown context.Context
@@ -55,9 +58,10 @@ type Server struct {
 
 // method is a method that can be carried.
 type method struct {
-	desc grpc.MethodDesc
-	impl any
-	name string
+	desc      grpc.MethodDesc
+	impl      any
+	fastPath  *grpcserver.Quick // nil: each call gets its handler
+	transport grpc.ServerTransportStream
 }
 
 // New makes a server without services.
@@ -75,7 +79,7 @@ func (s *Server) RegisterService(d *grpc.ServiceDesc, impl any) {
 	}
 	for _, m := range d.Methods {
 		name := "/" + d.ServiceName + "/" + m.MethodName
-		s.methods[name] = &method{m, impl, name}
+		s.methods[name] = &method{desc: m, impl: impl, fastPath: s.cfg.Quick[name], transport: transportStream{name}}
 	}
 }
 

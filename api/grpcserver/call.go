@@ -19,7 +19,7 @@ import (
 
 // call is a request and its answer. It is also the context of its handler.
 type call struct {
-	callContext
+	CallContext
 	conn *conn
 	id   uint32
 	head *head

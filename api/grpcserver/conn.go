@@ -111,7 +111,7 @@ func (c *conn) fail(err error) {
 	_ = c.nc.Close()
 	c.cancel()
 	for _, s := range calls {
-		s.end(context.Canceled)
+		s.End(context.Canceled)
 		c.dropQueue(s)
 	}
 }
@@ -305,7 +305,7 @@ func (c *conn) open(f frame, p []byte) error {
 		return nil
 	}
 	c.recent = s
-	s.start(h.ctx, transportStream{s}, h.timeout)
+	s.Start(h.ctx, transportStream{s}, h.timeout)
 	if h.method.stream != nil {
 		s.inbox = newInbox(c.srv.cfg.Intake.Memory())
 		c.begin(s)
@@ -465,7 +465,7 @@ func (c *conn) forget(s *call) {
 	// If this was the last call of a draining connection, a flush starts the timeout for closing it.
 	c.wakes = c.wakes || c.draining
 	c.mu.Unlock()
-	s.end(context.Canceled)
+	s.End(context.Canceled)
 	c.dropQueue(s)
 }
 

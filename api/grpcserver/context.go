@@ -8,9 +8,9 @@ import (
 	"google.golang.org/grpc"
 )
 
-// callContext is the context of a call. It costs one allocation, together with its call: the contexts of the
+// CallContext is the context of a call. It costs one allocation, together with its call: the contexts of the
 // standard library would take four, and a lock that all calls of a connection share.
-type callContext struct {
+type CallContext struct {
 	values    context.Context // the client's metadata, and the client
 	transport grpc.ServerTransportStream
 	deadline  time.Time // zero: none
@@ -24,8 +24,8 @@ type callContext struct {
 	ender Ender                // guarded by mu; nil: a handler waits for done
 }
 
-// start begins the time that the client has given the call.
-func (c *callContext) start(
+// Start begins the time that the client has given the call. A negative timeout means none.
+func (c *CallContext) Start(
 	values context.Context, transport grpc.ServerTransportStream, timeout time.Duration,
 ) {
 	c.values, c.transport = values, transport
@@ -35,7 +35,7 @@ func (c *callContext) start(
 	c.deadline = time.Now().Add(timeout)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.timer = time.AfterFunc(timeout, func() { c.end(context.DeadlineExceeded) })
+	c.timer = time.AfterFunc(timeout, func() { c.End(context.DeadlineExceeded) })
 }
 
 var closed = func() chan struct{} {
@@ -45,10 +45,10 @@ var closed = func() chan struct{} {
 }()
 
 // Deadline implements context.Context.
-func (c *callContext) Deadline() (time.Time, bool) { return c.deadline, !c.deadline.IsZero() }
+func (c *CallContext) Deadline() (time.Time, bool) { return c.deadline, !c.deadline.IsZero() }
 
 // Done implements context.Context.
-func (c *callContext) Done() <-chan struct{} {
+func (c *CallContext) Done() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.done == nil {
@@ -62,14 +62,14 @@ func (c *callContext) Done() <-chan struct{} {
 }
 
 // Err implements context.Context.
-func (c *callContext) Err() error {
+func (c *CallContext) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.err
 }
 
 // Value implements context.Context.
-func (c *callContext) Value(key any) any {
+func (c *CallContext) Value(key any) any {
 	if key == transportKey {
 		return c.transport
 	}
@@ -77,7 +77,7 @@ func (c *callContext) Value(key any) any {
 }
 
 // AfterFunc is what contexts that are made from this one use. Otherwise each of them would need a goroutine.
-func (c *callContext) AfterFunc(f func()) (stop func() bool) {
+func (c *CallContext) AfterFunc(f func()) (stop func() bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err != nil {
@@ -99,7 +99,7 @@ func (c *callContext) AfterFunc(f func()) (stop func() bool) {
 }
 
 // Notify implements Waiting.
-func (c *callContext) Notify(e Ender) {
+func (c *CallContext) Notify(e Ender) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err == nil {
@@ -109,14 +109,17 @@ func (c *callContext) Notify(e Ender) {
 	}
 }
 
-// end ends the context of a call that has no answer yet.
-func (c *callContext) end(err error) { c.close(err, true) }
+// AddValues implements Waiting.
+func (c *CallContext) AddValues(add func(context.Context) context.Context) { c.values = add(c.values) }
 
-// answered ends the context of a call that has its answer.
-func (c *callContext) answered() { c.close(context.Canceled, false) }
+// End ends the context of a call that has no answer yet.
+func (c *CallContext) End(err error) { c.close(err, true) }
+
+// Answered ends the context of a call that has its answer.
+func (c *CallContext) Answered() { c.close(context.Canceled, false) }
 
 // close ends the context. Only the first error counts.
-func (c *callContext) close(err error, waits bool) {
+func (c *CallContext) close(err error, waits bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err != nil {

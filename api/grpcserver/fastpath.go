@@ -26,14 +26,9 @@ type Waiting interface {
 	// Notify arranges for e.Ended to be called on another goroutine if the call is canceled or times out before its
 	// response. Answer must still be called.
 	Notify(e Ender)
-}
-
-// AddValues adds values to the context that a call's handler will get. Only Begin may call it, before it returns
-// false. add must derive its result from its argument.
-func AddValues(c Waiting, add func(context.Context) context.Context) {
-	if s, ok := c.(*call); ok {
-		s.values = add(s.values)
-	}
+	// AddValues adds values to the context that the call's handler will get. Only Begin may call it, before it returns
+	// false. add must derive its result from its argument.
+	AddValues(add func(context.Context) context.Context)
 }
 
 // Ender is notified when a call is canceled or times out.

@@ -111,7 +111,7 @@ func (c *conn) answer(s *call, resp any, err error) {
 				c.finish(s, nil, statusOf(err))
 				return
 			} else if sent {
-				s.answered()
+				s.Answered()
 				return
 			}
 		}
@@ -292,7 +292,7 @@ func (*conn) endRequest(b []byte, s *call) []byte {
 
 // finish appends the end of a call, after a last message if there is one.
 func (c *conn) finish(s *call, last *encoded, st *status.Status) {
-	s.answered()
+	s.Answered()
 	c.mu.Lock()
 	if c.calls[s.id] != s || s.status != nil {
 		c.mu.Unlock()
@@ -429,7 +429,7 @@ func (c *conn) abort(s *call, st *status.Status, refuse bool) {
 	c.remove(s)
 	c.startWriter()
 	c.mu.Unlock()
-	s.end(context.Canceled)
+	s.End(context.Canceled)
 	queue.Free()
 }
 

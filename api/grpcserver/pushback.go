@@ -30,7 +30,7 @@ func (c *conn) pushBack(s *call, err error) bool {
 		srv.delayed.Add(-bytes)
 		return false
 	}
-	s.answered() // drops the last reference to the request
+	s.Answered() // drops the last reference to the request
 	c.mu.Lock()
 	c.leaveLane(s) // or the calls behind it would wait too
 	c.mu.Unlock()

@@ -163,7 +163,7 @@ func (a *webAnswer) Flush() {}
 
 // SetWriteDeadline is for http.ResponseController. It is only called to abort a response that the client does not read.
 func (a *webAnswer) SetWriteDeadline(time.Time) error {
-	a.call.end(context.Canceled)
+	a.call.End(context.Canceled)
 	return nil
 }
 

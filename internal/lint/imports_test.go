@@ -23,7 +23,7 @@ var packages = map[string][]string{
 		"txn", "watch", "lease", "proto",
 	},
 	"cluster":          {"backup", "lease", "placement", "rangegroup", "multiraft", "storage", "proto"},
-	"api/carry":        {"api/intake", "proto"},
+	"api/carry":        {"api/grpcserver", "api/intake", "proto"},
 	"api/grpcserver":   {"api/intake"},
 	"api/guard":        {"router", "api/sniff", "placement/rule", "auth", "lease", "rangegroup/eval", "proto"},
 	"router/rangefeed": {"router", "auth", "rangegroup", "watch", "proto"},
