@@ -11,15 +11,21 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/api/guard"
 	"github.com/pontoon-kv/pontoon/api/guard/guardtest"
+	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/namespace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
+	"github.com/pontoon-kv/pontoon/router"
+	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
@@ -86,6 +92,54 @@ func TestStaleNamespace(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// TestForwardedGetHidesItsPrefix: a tenant reads through node 4, which has no replica. Only the audit log has the full key.
+func TestForwardedGetHidesItsPrefix(t *testing.T) {
+	const prefix = "secret/"
+	for _, audited := range []bool{false, true} {
+		fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
+			n, users := c.nodes[4], guardtest.New(t)
+			store := users.Node()
+			n.deps.Auth = &Auth{Store: store}
+			if audited {
+				n.deps.Audit = openAuditLog(audit.Config{Reads: []string{prefix}, FS: vfs.NewMem(), Dir: "audit"})
+				defer func() { _ = n.deps.Audit.Close() }()
+			}
+			fast := fastPathCalls(t, n, Config{CertAuth: true})[pb.KV_Range_FullMethodName]
+			n.put(t, prefix+"k", "v")
+			addTenant(users, prefix)
+			store.Follow()
+			in := newInterceptor(n.services, zap.NewNop(), newCallMetrics(prometheus.NewRegistry(), false))
+			before := n.Calls(router.CallGets)
+
+			call := newCall(certifiedTenant(), t)
+			if fast.Begin(call, get("k")) == audited {
+				t.Fatalf("audited %v: the get took the wrong path", audited)
+			}
+			if audited {
+				info := &grpc.UnaryServerInfo{FullMethod: pb.KV_Range_FullMethodName}
+				call.Answer(in.unary(call, get("k"), info, func(ctx context.Context, req any) (any, error) {
+					return n.services.KV().Range(ctx, req.(*pb.RangeRequest))
+				}))
+			}
+			a := <-call.answers
+			resp, _ := a.resp.(*pb.RangeResponse)
+			encoded, _ := proto.Marshal(resp)
+			if len(resp.GetKvs()) != 1 || string(resp.Kvs[0].Key) != "k" || strings.Contains(string(encoded), prefix) {
+				t.Errorf("audited %v: got %v, error %v", audited, resp, a.err)
+			}
+			if calls := n.Calls(router.CallGets) - before; calls != 1 {
+				t.Errorf("audited %v: %d batches of gets, want 1", audited, calls)
+			}
+			if audited {
+				records := (&auditReader{t: t, log: n.deps.Audit}).next()
+				if len(records) != 1 || len(records[0].Keys) != 1 || records[0].Keys[0].Key != prefix+"k" {
+					t.Errorf("recorded %+v", records)
+				}
+			}
+		})
 	}
 }
 
