@@ -1,6 +1,9 @@
 package balancer
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // Every request waits for the sequencer, so a saturated cluster is no faster than the sequencer's node. The Chooser then
 // reserves that node: it gives up its busy ranges, gets no others, and does not count as having room. If no transfers can
@@ -12,7 +15,8 @@ import "fmt"
 //	the sequencer adds (n-1)/sequencerPeers to the work of its node
 //	a reservation adds at most 1/(n-1) to the work of each other node
 //
-// The second is less than the first from eight nodes on.
+// The second is less than the first from eight nodes on. A peer with fewer CPUs than the sequencer's node counts only in
+// part: it causes less work, and can take over less.
 
 const (
 	// sequencerPeers comes from nine saturated nodes, where the sequencer's node needed at least a fifth more CPU time than
@@ -24,14 +28,21 @@ const (
 )
 
 // sequencerBurden returns the sequencer's work, relative to the other work of a node. It returns 0 if the cluster is too
-// small to gain from a reservation.
+// small to gain from a reservation, or the sequencer's node is too large.
 func (c *Cluster) sequencerBurden() float64 {
-	nodes := 0
-	for i := range c.Nodes {
-		nodes += b2i(c.Nodes[i].MayLead())
+	home := slices.IndexFunc(c.Nodes, func(n Node) bool { return n.ID == c.Settings.Home })
+	if home < 0 {
+		return 0
 	}
-	burden := float64(nodes-1) / sequencerPeers
-	if !paysToReserve(burden, nodes) {
+	nodes, peers := 0, 0.0
+	for i := range c.Nodes {
+		if n := &c.Nodes[i]; n.MayLead() {
+			nodes++
+			peers += peerWeight(n, &c.Nodes[home])
+		}
+	}
+	burden := peers / sequencerPeers
+	if !paysToReserve(burden, peers) {
 		return 0
 	}
 	if replicas, _ := c.factor().on(nodes); nodes <= replicas {
@@ -40,8 +51,19 @@ func (c *Cluster) sequencerBurden() float64 {
 	return burden
 }
 
-// paysToReserve reports whether some nodes that share a load serve more if one of them only runs the sequencer.
-func paysToReserve(burden float64, nodes int) bool { return burden*float64(nodes-1) > 1 }
+// peerWeight returns how much a node counts as a peer of home, the sequencer's node.
+func peerWeight(n, home *Node) float64 {
+	switch {
+	case n.ID == home.ID:
+		return 0
+	case n.CPUs == 0 || home.CPUs == 0: // not reported yet
+		return 1
+	}
+	return min(n.CPUs/home.CPUs, 1)
+}
+
+// paysToReserve reports whether the sequencer's node and some peers serve more if only the peers lead ranges.
+func paysToReserve(burden, peers float64) bool { return burden*peers > 1 }
 
 // reservation is the ledger's account of the sequencer's node.
 type reservation struct {
@@ -81,13 +103,15 @@ func (l *ledger) sparesSequencer(o *pool) bool {
 	if known {
 		return spares
 	}
-	nodes := 0
+	home, peers := &l.nodes[r.node], 0.0
 	for n := range l.nodes {
 		a := &l.nodes[n]
-		inZone := !l.set.confined() || a.preferred == l.nodes[r.node].preferred
-		nodes += b2i(a.MayLead() && inZone && !o.bars(int32(n)))
+		inZone := !l.set.confined() || a.preferred == home.preferred
+		if a.MayLead() && inZone && !o.bars(int32(n)) {
+			peers += peerWeight(a.Node, home.Node)
+		}
 	}
-	r.spares[o] = paysToReserve(r.burden, nodes)
+	r.spares[o] = paysToReserve(r.burden, peers)
 	return r.spares[o]
 }
 

@@ -122,6 +122,29 @@ func TestReservedNodeStaysFree(t *testing.T) {
 	}
 }
 
+// scaleCPUs changes the size of nodes, but not their utilization.
+func scaleCPUs(nodes []Node, factor float64) {
+	for i := range nodes {
+		nodes[i].CPUs *= factor
+		nodes[i].UsedCPUs *= factor
+	}
+}
+
+// A node with half of the cluster's CPUs must help the others when they are saturated.
+func TestLargeNodeIsNotReserved(t *testing.T) {
+	for cpus, helps := range map[float64]bool{1: false, 8: true} {
+		c := reservedCluster(t, "a* b c d e", "a b* c | a b c* | d* e f | d e* f | d e f* | g* h i | g h* i | g h i*")
+		c.Settings.Paused[Hot] = true
+		c.Nodes[0].CPUs = cpus
+		for i := range c.Nodes[1:] {
+			c.Nodes[1+i].UsedCPUs = 1
+		}
+		if got := script(MakePlan(c)); strings.Contains(got, "lead a") != helps {
+			t.Errorf("with %v CPUs on the sequencer's node: planned %q", cpus, got)
+		}
+	}
+}
+
 func TestPiecesSpareTheSequencer(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
@@ -133,6 +156,9 @@ func TestPiecesSpareTheSequencer(t *testing.T) {
 		{"eight nodes", 8, func(*Cluster) {}, 7},
 		{"seven nodes", 7, func(*Cluster) {}, 7},
 		{"a fixed policy", 9, func(c *Cluster) { c.Settings.Automatic = false }, 9},
+		{"small peers", 9, func(c *Cluster) { scaleCPUs(c.Nodes[1:], 0.25) }, 9},
+		{"slightly smaller peers", 9, func(c *Cluster) { scaleCPUs(c.Nodes[1:], 0.9) }, 8},
+		{"few large peers", 7, func(c *Cluster) { scaleCPUs(c.Nodes[1:], 4) }, 7},
 		{"a saturated disk", 9, func(c *Cluster) { c.Nodes[0].DiskBusy = 1 }, 9},
 		{"a rule", 9, func(c *Cluster) { c.Settings.Rules = rule.NewSet(&rule.Rule{Forbid: []string{"zone=3"}}) }, 6},
 	} {
