@@ -59,7 +59,9 @@ func (p *Planner) needsHandover() bool {
 	}
 	const changing = hasStep | busy | learning | misreplicated | unplaced
 	groupIsStable := p.survey.marks[0]&(sequencer|changing) == sequencer && p.queue.goals[0] == nil
-	if !groupIsStable || p.ledger.away {
+	// A node that has just returned is vacant only until it gets its leaders back, and it may fail again.
+	nodeWasAway := p.c.Now-u.trends.AwayAt < seconds(saturatedSeconds)
+	if !groupIsStable || nodeWasAway {
 		return false
 	}
 	plannerIsNew := p.c.HotSince != nil && p.c.Now-u.trends.Since < seconds(saturatedSeconds)
@@ -84,12 +86,23 @@ func (p *Planner) needsHandover() bool {
 func (p *Planner) suitsSequencer(n int32) bool {
 	a, home := &p.ledger.nodes[n], &p.ledger.nodes[p.ledger.reservation.node]
 	switch {
-	case a == home || !a.MayLead() || a.Unsettled:
+	case a == home || !a.MayLead() || a.Unsettled || p.lags(n):
 		return false
 	case home.preferred && !a.preferred, p.survey.pools[0].bars(n):
 		return false
 	}
 	return a.CPUs >= spareBelow*home.CPUs && p.usage.other[n] < strainedFrom
+}
+
+// lags reports whether node n is behind on a busy range. That may be the only reason why it leads nothing.
+func (p *Planner) lags(n int32) bool {
+	for i := range int32(len(p.ranges)) {
+		r := &p.ranges[i]
+		if p.ledger.heavy(r) && p.survey.hasReplica(i, n) && !p.ledger.caughtUp(r, n) {
+			return true
+		}
+	}
+	return false
 }
 
 // vacant reports whether node n leads next to nothing. Its utilization does not tell: a node with CPU time to spare spends it

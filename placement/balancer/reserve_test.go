@@ -64,11 +64,13 @@ func TestReservedNode(t *testing.T) {
 		{"a rule ties the leader", near, ring, func(c *Cluster) {
 			c.Nodes[0].Labels["fast"] = "yes"
 			c.Settings.Rules = rule.NewSet(&rule.Rule{Leaders: []string{"fast=yes"}})
-			c.Ranges[len(c.Ranges)-1].CaughtUp = nil
+			c.Ranges[len(c.Ranges)-1].CaughtUp = []ids.NodeID{nodeID("h"), nodeID("i")}
 		}, "1 lead i"},
 		{"not saturated", near, threeCopysets, func(c *Cluster) { c.Nodes[0].UsedCPUs = 0.6 }, ""},
 		{"a new leader", near, threeCopysets, func(c *Cluster) { c.Ranges[2].LeaderSince = c.Now }, ""},
 		{"a new planner", near, threeCopysets, func(c *Cluster) { c.HotSince = map[ids.NodeID]time.Duration{} }, ""},
+		{"a lagging voter", near, twoCopysets + " | g* h i? | g h* i", same, ""},
+		{"another lagging node", near, twoCopysets + " | g* h? i | g h* i", same, "1 lead i"},
 		{"a small voter", near, threeCopysets, func(c *Cluster) { c.Nodes[8].CPUs = 0.5 }, ""},
 		{"a voter with other work", near, threeCopysets, func(c *Cluster) { c.Nodes[8].UsedCPUs, c.Nodes[7].UsedCPUs = 0.95, 0.6 }, ""},
 		{"every node uses all it has", near, threeCopysets, func(c *Cluster) { c.Nodes[8].UsedCPUs = 0.95 }, "1 lead i"},
@@ -80,6 +82,31 @@ func TestReservedNode(t *testing.T) {
 		if plan := MakePlan(c); script(plan) != tc.want {
 			t.Errorf("%s: planned %q, expected %q\n%s", tc.name, script(plan), tc.want, refusals(plan))
 		}
+	}
+}
+
+// A node that restarts has lost its leaders. It must not attract the sequencer each time.
+func TestFlappingNodeGetsNoSequencer(t *testing.T) {
+	c := reservedCluster(t, "a* b c d i", threeCopysets)
+	c.HotSince = map[ids.NodeID]time.Duration{}
+	c.Settings.Paused[Hot] = true
+	var p Planner
+	handsOverWithin := func(d time.Duration, live bool) bool {
+		c.Nodes[8].Live = live
+		for end := c.Now + d; c.Now < end; c.Now += time.Second {
+			if script(p.Plan(c)) == "1 lead i" {
+				return true
+			}
+		}
+		return false
+	}
+	for range 4 {
+		if handsOverWithin(10*time.Second, false) || handsOverWithin(20*time.Second, true) {
+			t.Fatal("the sequencer moves to a node that has just returned")
+		}
+	}
+	if !handsOverWithin(time.Minute, true) {
+		t.Error("the sequencer does not move to a node that has stayed up")
 	}
 }
 

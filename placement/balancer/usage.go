@@ -98,6 +98,9 @@ func (u *usage) measure(l *ledger, s *survey, last, next *trend.Trends) {
 	u.scale, u.reported, u.other = make([]float64, count), make([]float64, count), make([]float64, count)
 	u.present = make([]float64, count)
 	next.ObserveUsable(l.usable)
+	if l.away {
+		next.AwayAt = next.At
+	}
 	next.ObserveLoad(l.mean[byLoad])
 	work := u.workByNode()
 	var knownWork, usedCPUs []float64

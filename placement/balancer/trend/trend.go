@@ -41,6 +41,8 @@ type Trends struct {
 	// Usable is the number of nodes that can keep voters, and ResizedAt the last time at which it changed.
 	Usable    int
 	ResizedAt time.Duration
+	// AwayAt is the last time at which a node was unreachable, drained or unfit.
+	AwayAt time.Duration
 	// Ranges are in key order.
 	Ranges []Range
 	Nodes  map[ids.NodeID]Node
@@ -81,7 +83,7 @@ type Node struct {
 
 // Resume returns the trends of a new placement leader, which knows only the stored limits.
 func Resume(limits Limits) *Trends {
-	return &Trends{At: Never, Since: Never, ReliefAt: Never, ResizedAt: Never, Limits: limits}
+	return &Trends{At: Never, Since: Never, ReliefAt: Never, ResizedAt: Never, AwayAt: Never, Limits: limits}
 }
 
 // Next returns the trends for a plan at the given time, without ranges and nodes.
