@@ -70,12 +70,15 @@ func (p *Planner) needsHandover() bool {
 	}
 	for i := range int32(len(p.ranges)) {
 		r := &p.ranges[i]
+		if p.ledger.dominant(r) { // it is cheapest beside the sequencer
+			return false
+		}
 		if !p.ledger.heavy(r) || r.Pinned {
 			continue
 		}
 		// Transfers may yet free the node once this range has settled.
 		settling := !p.mayTransfer(i) || p.queue.goals[i] != nil || p.c.Now-r.LeaderSince < leaderStay
-		if settling || p.ledger.dominant(r) {
+		if settling {
 			return false
 		}
 	}
