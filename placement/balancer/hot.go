@@ -199,9 +199,19 @@ func (r *relief) busiest(n int32) (picked []candidate) {
 	return picked
 }
 
-// quietest returns the range with the least load in each of some copysets of a node.
+// quietest returns the range with the least load in each of some copysets of a node. If the node has quiet data to give, a busy
+// range that has just moved stays, or it would be passed on from one relief to the next.
 func (r *relief) quietest(n int32) (picked []candidate) {
+	ranges := r.survey.ranges
+	quiet := func(i int32) bool {
+		return !r.ledger.aboveAverage(&ranges[i]) && ids.UserSpace.Covers(ranges[i].Desc.Span)
+	}
+	hasQuiet := slices.ContainsFunc(r.remaining(n), quiet)
 	for _, i := range slices.Backward(r.remaining(n)) {
+		justMoved := r.survey.now-ranges[i].ChangedAt < divideAgainAfter && r.queue.goals[i] == nil
+		if hasQuiet && justMoved && r.ledger.aboveAverage(&ranges[i]) {
+			continue
+		}
 		var buf [8]int32
 		home := r.queue.finalNodes(i, buf[:0])
 		if len(picked) < triesMax && !slices.ContainsFunc(picked, func(c candidate) bool { return slices.Equal(c.home, home) }) {
