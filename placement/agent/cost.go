@@ -56,10 +56,12 @@ func (r *reporter) divide(d *division, p *pontoonpb.RangeReport, s *rangegroup.S
 	case pieces == 0 && d.pieces > 0:
 		*d = division{}
 		r.a.ranges.LoadSampler(id).Restart(0)
-	case pieces > d.pieces: // more nodes may be about to join, and pieces are too small to be split again for a few
+	case pieces > d.pieces: // placement could not tell that the last result has too few keys only because it asked for fewer
+		d.result = nil
 		restart()
 	case pieces > 0 && time.Since(d.since) >= window:
-		found := r.a.ranges.LoadSampler(id).Divide(pieces)
+		// The number of pieces comes from noisy figures, so a lower one counts only once it has lasted for a window.
+		found := r.a.ranges.LoadSampler(id).Divide(d.pieces)
 		d.result = &pontoonpb.Division{Keys: found.Keys, Obstacle: found.Obstacle}
 		restart()
 	}
