@@ -96,7 +96,7 @@ func TestSettingsOf(t *testing.T) {
 }
 
 // TestReservationBeforeUpgrade: the sequencer's node is reserved only once no earlier release can become the placement leader,
-// and the next leader goes on from the stored choice.
+// and the next leader continues from the stored choice.
 func TestReservationBeforeUpgrade(t *testing.T) {
 	now := time.Hour
 	auto := balancer.Settings{LeaderPolicy: balancer.LeadersAuto}

@@ -15,11 +15,14 @@ func (p *Planner) balanceLeaders() {
 	}
 	home := p.usage.home
 	lowest := -1.0
-	for n := range p.ledger.nodes {
-		if a := &p.ledger.nodes[n]; a.State == Up && a.Live && int32(n) != home && !p.ledger.isReserved(int32(n)) {
-			if l := p.ledger.leaderLevel(int32(n)); lowest < 0 || l < lowest {
-				lowest = l
-			}
+	for n := range int32(len(p.ledger.nodes)) {
+		a := &p.ledger.nodes[n]
+		serves := a.State == Up && a.Live
+		if !serves || n == home || p.ledger.isReserved(n) {
+			continue
+		}
+		if level := p.ledger.leaderLevel(n); lowest < 0 || level < lowest {
+			lowest = level
 		}
 	}
 	limit := p.set.StepsMax

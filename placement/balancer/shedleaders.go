@@ -148,7 +148,10 @@ func (p *Planner) chainBelow(ceiling float64, first int32, led [][]int32, long b
 	extend := func(previous *hop, i int32) {
 		for _, rep := range p.survey.replicasOf(i) {
 			n := rep.node()
-			if visited[n] || p.survey.marks[i]&hasStep != 0 || !p.leadsAsWell(i, n) || p.usage.protects(n, i, source) {
+			if visited[n] || p.survey.marks[i]&hasStep != 0 {
+				continue
+			}
+			if !p.leadsAsWell(i, n) || p.usage.protects(n, i, source) {
 				continue
 			}
 			visited[n] = true

@@ -206,7 +206,10 @@ func readFigures(file string) (figures []*figure, err error) {
 		return nil, fmt.Errorf("invalid %s: expected a file of -json: %w", file, err)
 	}
 	incomplete := func(f *figure) bool {
-		return f == nil || len(f.A)+len(f.B) == 0 || f.Chart != nil && (len(f.A) == 0 || f.Chart.Clusters < 1)
+		if f == nil || len(f.A)+len(f.B) == 0 {
+			return true
+		}
+		return f.Chart != nil && (len(f.A) == 0 || f.Chart.Clusters < 1)
 	}
 	if len(figures) == 0 || slices.ContainsFunc(figures, incomplete) {
 		return nil, fmt.Errorf("invalid %s: expected figures with values, as -json writes them", file)
