@@ -236,7 +236,7 @@ func (x *transfers) awaitQuiet(rounds int) {
 		if locks > 0 {
 			return fmt.Errorf("the nodes hold %d locks", locks)
 		}
-		if err := errors.Join(err, r.converged(ctx), r.caughtUp(ctx), r.appliedAlike()); err != nil {
+		if err := errors.Join(err, r.converged(ctx), r.caughtUp(ctx), r.appliedAlike(), r.leadersKnown()); err != nil {
 			return err
 		}
 		// A round is the recorder's pause, which grows with the ranges, and the exchanges of a follower's claim.
@@ -269,6 +269,23 @@ func (r *swarmRun) appliedAlike() error {
 	}
 	if !maps.Equal(least, most) {
 		return fmt.Errorf("the replicas have applied %v of %v", least, most)
+	}
+	return nil
+}
+
+// leadersKnown returns nil if every running replica knows its leader. After a restart, the follower of a sleeping range has
+// applied everything before it hears from the leader, and cannot ask for a claim until then.
+func (r *swarmRun) leadersKnown() error {
+	for _, n := range r.c.staying() {
+		p := n.Process()
+		if p == nil {
+			continue // appliedAlike reports it
+		}
+		for _, s := range p.Statuses() {
+			if s.Leader == 0 {
+				return fmt.Errorf("node %d knows no leader of range %d", n.index, s.Descriptor.ID)
+			}
+		}
 	}
 	return nil
 }
