@@ -76,8 +76,12 @@ func (lt *leaderTracker) handleError(err error, r *Route, asked ids.NodeID) (ret
 		if hint == asked {
 			hint = 0
 		}
+		next := hint
+		if hint == 0 && lt.sleepsUnder(r, asked) {
+			next = lt.self
+		}
 		if l := r.leader.Load(); l == 0 || l == uint64(asked) {
-			r.leader.CompareAndSwap(l, uint64(hint))
+			r.leader.CompareAndSwap(l, uint64(next))
 		}
 		if hint == 0 {
 			lt.resolver.noteLeaderless(r)
@@ -103,6 +107,16 @@ func (lt *leaderTracker) handleError(err error, r *Route, asked ids.NodeID) (ret
 		return true, false
 	}
 	return false, false
+}
+
+// sleepsUnder reports whether the local replica sleeps, and takes another node for its leader. If that node's replica has
+// stopped, the local one would name it forever, unless it gets a request, which wakes it.
+func (lt *leaderTracker) sleepsUnder(r *Route, leader ids.NodeID) bool {
+	if !r.local || leader == lt.self {
+		return false
+	}
+	st, ok := lt.ranges.Status(r.desc.ID)
+	return ok && st.Raft.Asleep && st.Leader == leader
 }
 
 // handleReadError is handleError for reads and idempotent requests, so it also allows a retry after a lost connection

@@ -11,10 +11,13 @@ import (
 type knownLeader struct {
 	Ranges
 	leader ids.NodeID
+	asleep bool
 }
 
 func (k knownLeader) Status(ids.RangeID) (rangegroup.Status, bool) {
-	return rangegroup.Status{Leader: k.leader}, true
+	s := rangegroup.Status{Leader: k.leader}
+	s.Raft.Asleep = k.asleep
+	return s, true
 }
 
 // allAliveBut is a Sender that reaches all nodes but one.
@@ -45,6 +48,17 @@ func TestHintOverridesLocalReplica(t *testing.T) {
 	lt.handleError(&ids.NotLeaderError{Leader: 1}, r, 2) // a late response must not replace the newer hint
 	if got := lt.of(r, 0); got != 3 {
 		t.Errorf("after a redirect, the leader is %v, want 3", got)
+	}
+}
+
+// Only a request wakes a sleeping follower whose leader has stopped. One that is awake has an election timer.
+func TestSleepingReplicaIsAskedAfterItsLeader(t *testing.T) {
+	for asleep, want := range map[bool]ids.NodeID{true: 1, false: 2} {
+		lt, r := testTracker(1, knownLeader{leader: 2, asleep: asleep})
+		lt.handleError(&ids.NotLeaderError{}, r, lt.of(r, 0))
+		if got := lt.of(r, 1); got != want {
+			t.Errorf("with asleep = %v, the second attempt goes to %v, want %v", asleep, got, want)
+		}
 	}
 }
 

@@ -137,6 +137,20 @@ func TestSleepingLeaderStops(t *testing.T) {
 	})
 }
 
+// TestPutWakesFollowerOfStoppedLeader: the node's own replica sleeps, and keeps naming the leader that has stopped.
+func TestPutWakesFollowerOfStoppedLeader(t *testing.T) {
+	seeds(t, func(t *testing.T, seed uint64) {
+		var stopper replicaStopper
+		c := New(t, Options{Seed: seed, Splits: -1, Configure: stopper.configure})
+		mustPut(t, c, 1, "k", "0")
+		pauseRepair(c, 1, true)
+		time.Sleep(5 * time.Second)
+		victim := c.Leader(RangeID(0))
+		stopper.stop(c, victim, RangeID(0))
+		mustPut(t, c, victim%3+1, "k", "1")
+	})
+}
+
 // TestRemovalCountsStoppedReplica: an unreachable member may be all that can give a range its quorum back.
 func TestRemovalCountsStoppedReplica(t *testing.T) {
 	seeds(t, func(t *testing.T, seed uint64) {
