@@ -243,12 +243,16 @@ func (x *transfers) awaitQuiet(rounds int) {
 		pause := 250*time.Millisecond + time.Duration(len(before))*time.Millisecond
 		round := pause*105/100 + 6*(r.opt.Delay+r.opt.Jitter)
 		time.Sleep(time.Duration(rounds) * round)
-		unchanged := func(a, b *ids.Descriptor) bool { return a.ID == b.ID && a.Generation == b.Generation }
-		if !slices.EqualFunc(before, r.c.raft.ranges(), unchanged) {
+		if r.rangesDifferFrom(before) {
 			return errors.New("the ranges keep changing")
 		}
 		return nil
 	})
+}
+
+func (r *swarmRun) rangesDifferFrom(before []*ids.Descriptor) bool {
+	unchanged := func(a, b *ids.Descriptor) bool { return a.ID == b.ID && a.Generation == b.Generation }
+	return !slices.EqualFunc(before, r.c.raft.ranges(), unchanged)
 }
 
 // appliedAlike returns nil if all replicas of each range have applied the longest log.
@@ -290,14 +294,22 @@ func (r *swarmRun) leadersKnown() error {
 	return nil
 }
 
-// imagesWhenQuiet takes images three rounds of claims after a last transfer.
+// imagesWhenQuiet takes images three rounds of claims after a last transfer. That transfer must follow the last change of a
+// range, because an idle node takes more rounds to record the claim of a new replica.
 func (x *transfers) imagesWhenQuiet() *diskImages {
+	const transfersMax = 10
 	r := x.run
 	x.awaitQuiet(0)
-	ctx, cancel := context.WithTimeout(context.Background(), servedWithin)
-	defer cancel()
-	x.transfer(ctx, r.anyNode(), r.rng)
-	x.awaitQuiet(3)
+	for range transfersMax {
+		before := r.c.raft.ranges()
+		ctx, cancel := context.WithTimeout(context.Background(), servedWithin)
+		x.transfer(ctx, r.anyNode(), r.rng)
+		x.awaitQuiet(3)
+		cancel()
+		if !r.rangesDifferFrom(before) {
+			break
+		}
+	}
 	return r.takeImages(r.rng)
 }
 
