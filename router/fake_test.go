@@ -51,6 +51,14 @@ func (n *fakeNode) ConfirmAllLocal(items []*pontoonpb.ConfirmItem, _ bool, done 
 	}
 }
 
+// Status says that there is no local replica, unless the test has Ranges.
+func (n *fakeNode) Status(id ids.RangeID) (rangegroup.Status, bool) {
+	if n.Ranges == nil {
+		return rangegroup.Status{}, false
+	}
+	return n.Ranges.Status(id)
+}
+
 func (n *fakeNode) NotSent(err error) bool { return errors.Is(err, errNotSent) }
 
 // fakeDirectory and fakeSequencer are not asked for ranges or revisions in these tests.
