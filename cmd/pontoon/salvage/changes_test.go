@@ -103,6 +103,8 @@ type change struct {
 	saved func(*client, salvaged) bool
 	// unversioned changes have no revision, so not even a rewind may drop them.
 	unversioned bool
+	// crossesRanges is set if the change takes several log entries, so that only a recorded claim proves it complete.
+	crossesRanges bool
 }
 
 var changes = map[string]change{
@@ -121,6 +123,8 @@ var changes = map[string]change{
 	"transaction": {
 		make:  func(c *client) { new(oracle).write(c.t, c.node, "k0/"+c.name, "k9/"+c.name) },
 		saved: func(c *client, s salvaged) bool { return s.keys["k0/"+c.name] > 0 && s.keys["k9/"+c.name] > 0 },
+
+		crossesRanges: true,
 	},
 	"delete": {
 		make:  func(c *client) { c.delete(c.key("single"), "") },
@@ -133,6 +137,8 @@ var changes = map[string]change{
 	"delete across ranges": {
 		make:  func(c *client) { c.delete("k5/", "k60") },
 		saved: func(c *client, s salvaged) bool { return s.keys["k5/"+c.name]+s.keys["k6/"+c.name] == 0 },
+
+		crossesRanges: true,
 	},
 	"delete and compact": {
 		make: func(c *client) {

@@ -166,6 +166,18 @@ func (b *branchStory) missing(s salvaged) []string {
 	return slices.DeleteFunc(slices.Clone(b.changes), func(name string) bool { return changes[name].saved(b.client, s) })
 }
 
+// lost returns the side's changes that a file lacks, but should have. If the copies stop right after a write across
+// ranges, they may not have recorded a claim for it. A rewind then drops their last revisions, and must say so.
+func (b *branchStory) lost(s salvaged) []string {
+	stoppedAtOnce := b.client.name == "copy" && b.linger == 0 && b.after == 0
+	crossedRanges := slices.ContainsFunc(b.changes, func(name string) bool { return changes[name].crossesRanges })
+	admitted := s.Rewound != nil && s.Rewound.Revision < s.Rewound.Newest
+	if stoppedAtOnce && crossedRanges && admitted {
+		return slices.DeleteFunc(b.missing(s), func(name string) bool { return !changes[name].unversioned })
+	}
+	return b.missing(s)
+}
+
 // checkRestored returns the file of all directories, or nil if they were rightly refused.
 func (s *story) checkRestored() *salvaged {
 	r := s.restored
@@ -179,7 +191,7 @@ func (s *story) checkRestored() *salvaged {
 		return nil
 	}
 	got := s.salvage(s.t)
-	if missing := r.copies.missing(got); len(missing) > 0 {
+	if missing := r.copies.lost(got); len(missing) > 0 {
 		s.t.Errorf("the copies' changes %q are missing: %q, %+v", missing, got.Caveats, got.Rewound)
 	}
 	for _, name := range r.original.missing(got) {
@@ -212,7 +224,7 @@ func (s *story) checkSides(named [][]string, lastHasAll bool) {
 				s.Rewind = RewindNever
 			}
 		}
-		if missing := side.missing(s.salvage(s.t)); len(missing) > 0 && (lastHasAll || side == &r.copies) {
+		if missing := side.lost(s.salvage(s.t)); len(missing) > 0 && (lastHasAll || side == &r.copies) {
 			s.t.Errorf("the side %v of %v lacks its changes %q", dirs, named, missing)
 		}
 	}
