@@ -92,7 +92,7 @@ func (b *bench) layout(ctx context.Context) (state, summary string) {
 			held[replica.GetNode()]++
 		}
 	}
-	summary = fmt.Sprintf("%d ranges; leaders/replicas by node:", ranges)
+	summary = fmt.Sprintf("%d ranges; the sequencer on %x; leaders/replicas by node:", ranges, status.Leader)
 	for _, n := range slices.Sorted(maps.Keys(held)) {
 		summary += fmt.Sprintf(" %d/%d", led[n], held[n])
 	}
