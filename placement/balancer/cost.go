@@ -76,6 +76,9 @@ func (s *survey) tooCostlyToMerge(i int32) bool {
 // spreadsLoad reports whether load needs the boundary between range i and its left neighbor. If their leaders are colocated,
 // a merge only saves work, unless the result would be divided again.
 func (s *survey) spreadsLoad(i int32) bool {
+	if s.superseded(i) {
+		return false
+	}
 	home := s.leaders[i]
 	if costly := s.tooCostlyToMerge(i); !costly || !s.set.OnDemand || s.byRate || home < 0 || home != s.leaders[i-1] || home != s.ledger.home() {
 		return costly

@@ -1,19 +1,19 @@
 package balancer
 
 import (
-	"bytes"
 	"fmt"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/observe/cost"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
+	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // A range that saturates its leader is divided: split in one step into pieces of one node's share of the cluster's
-// cost. Pieces are too small to be divided again, so a steady load comes to rest with about one busy range per node.
+// cost. Pieces are too small to be divided again, so a steady load comes to rest with about one busy range per node. If the
+// nodes or the load change so that the pieces no longer fit, they are recut (recut.go).
 //
 //	Plan.Divide ─► the leader samples requests for some seconds ─► Range.Division ─► Split, or a refusal
 
@@ -37,7 +37,7 @@ var batchMin = threshold.New("balancer.batchMin", 96, 0)
 func (p *Planner) divideCostly() {
 	for at := range p.ranges {
 		i, r := int32(at), &p.ranges[at]
-		if !p.ledger.costly(r, p.survey.leaders[i]) {
+		if !p.ledger.costly(r, p.survey.leaders[i]) || p.survey.recut.Covers(r.Desc.Span) {
 			continue
 		}
 		if p.ledger.dominant(r) {
@@ -51,19 +51,24 @@ func (p *Planner) divideCostly() {
 	}
 }
 
-func (p *Planner) divide(i int32, pieces int, why string) {
-	r, plan := &p.ranges[i], p.draft.plan
+// askForKeys asks the leader of range i to sample the keys that divide it into equal pieces.
+func (p *Planner) askForKeys(i int32, pieces int) {
+	plan := p.draft.plan
 	if plan.Divide == nil {
 		plan.Divide = map[ids.RangeID]int{}
 	}
-	plan.Divide[r.Desc.ID] = pieces
+	plan.Divide[p.ranges[i].Desc.ID] = pieces
+}
+
+func (p *Planner) divide(i int32, pieces int, why string) {
+	r := &p.ranges[i]
+	p.askForKeys(i, pieces)
 	var keys [][]byte
 	if d := r.Division; d != nil && len(d.Keys) == 0 {
 		p.draft.refuse(i, -1, why+", but "+d.Obstacle)
 		return
 	} else if d != nil { // an interrupted division continues with the keys that are still inside
-		outside := func(key []byte) bool { return !r.Desc.Span.Contains(key) || bytes.Equal(key, r.Desc.Span.Start) }
-		keys = slices.DeleteFunc(slices.Clone(d.Keys), outside)
+		keys = trend.KeysInside(r.Desc.Span, d.Keys)
 	}
 	// The keys may answer an earlier plan, which overrated the range while the costs of others were unknown.
 	outdated := len(keys) >= pieces
@@ -74,7 +79,7 @@ func (p *Planner) divide(i int32, pieces int, why string) {
 		p.draft.refuse(i, -1, "waiting for its leader to sample split keys: "+why)
 		p.survey.marks[i] |= hasStep // a move waits, because another leader would have to start over
 	case p.c.Now-p.usage.trends.ResizedAt < divideAgainAfter:
-		// Pieces are too small to be divided again for a few more nodes, which would then have no work.
+		// For a few more nodes, the pieces would have to be recut, which copies data.
 		p.draft.refuse(i, -1, "waiting in case more nodes join: "+why)
 		p.survey.marks[i] |= hasStep
 	default:
@@ -102,26 +107,17 @@ func (s *survey) piecesFor(i int32, latency time.Duration) (pieces int, why stri
 		return 0, ""
 	}
 	why = fmt.Sprintf("%s is saturated (%s)", leader.title(), leader.bottleneck())
-	// The sequencer's node may not be reserved yet, but a piece for it could not be shared among the others later.
-	sparesSequencer := l.sparesSequencer(s.pools[i]) && leader.DiskBusy < saturatedFrom
-	nodes, total, spare := 0.0, 0.0, false
-	for n := range int32(len(l.nodes)) {
+	nodes, total := s.sharers(i)
+	spare := false
+	for _, n := range nodes {
 		a := &l.nodes[n]
-		if !a.MayLead() || s.pools[i].bars(n) {
-			continue
-		}
-		total += a.ledLoad
-		if sparesSequencer && n == l.reservation.node {
-			continue
-		}
-		nodes++
 		if !s.hasReplica(i, n) {
 			spare = spare || a.ineligible == "" && a.utilization() < spareBelow*leader.utilization()
 		} else if s.set.Automatic || s.set.LeaderPolicy == LeadersSpread {
 			spare = spare || a.utilization() < spareReplicaBelow*leader.utilization()
 		}
 	}
-	shares := nodes * r.Cost / max(total, r.Cost)
+	shares := float64(len(nodes)) * r.Cost / max(total, r.Cost)
 	switch {
 	case shares < sharesMin:
 		return 0, ""
@@ -129,11 +125,39 @@ func (s *survey) piecesFor(i int32, latency time.Duration) (pieces int, why stri
 		return 0, why + ", but no other node has the capacity for a part of the range: add nodes"
 	}
 	pieces = min(int(math.Round(shares)), cost.PiecesMax)
-	if least := batchMin.Get(); least > 0 && latency > 0 && leader.DiskBusy < saturatedFrom {
-		inFlight := r.Cost * latency.Seconds() // Little's law
-		if pieces = min(pieces, int(inFlight)/least); pieces < 2 {
+	if leader.DiskBusy < saturatedFrom {
+		// The latency is an average over some seconds, so the cost has to be one too.
+		if pieces = min(pieces, batchesFor(r.leaderWork(), latency)); pieces < 2 {
 			why += ", but the range has too few concurrent requests to fill the batches of two ranges"
 		}
 	}
 	return pieces, why
+}
+
+// sharers returns the nodes that should lead the pieces of range i, and the load that they have to share.
+func (s *survey) sharers(i int32) (nodes []int32, total float64) {
+	l := s.ledger
+	// The sequencer's node may not be reserved yet, but a piece for it could not be shared among the others later.
+	sparesSequencer := l.sparesSequencer(s.pools[i]) && l.nodes[s.leaders[i]].DiskBusy < saturatedFrom
+	for n := range int32(len(l.nodes)) {
+		a := &l.nodes[n]
+		if !a.MayLead() || s.pools[i].bars(n) {
+			continue
+		}
+		total += a.ledLoad
+		if !sparesSequencer || n != l.reservation.node {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes, total
+}
+
+// batchesFor returns the most ranges whose batches a load can fill.
+func batchesFor(load float64, latency time.Duration) int {
+	least := batchMin.Get()
+	if least == 0 || latency == 0 {
+		return math.MaxInt
+	}
+	inFlight := load * latency.Seconds() // Little's law
+	return int(inFlight) / least
 }

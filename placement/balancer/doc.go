@@ -36,6 +36,7 @@
 //   - ledger: the planner's account of what each node will hold once all planned moves are done.
 //   - margin: how far a node may be from its quota before replicas move.
 //   - pool: the ranges with the same replication factor and the same eligible nodes.
+//   - recut: the replacement of the boundaries between adjacent busy ranges, so that each node can lead an equal piece.
 //   - reserved node: the sequencer's node, while it should lead no busy range.
 //   - run: adjacent ranges with the same copyset, or the same leader.
 //   - sketch: a proposed layout, which is improved one replica at a time.

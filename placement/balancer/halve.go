@@ -23,8 +23,7 @@ func (s *survey) halvable(i int32) bool {
 	if r.Pinned && s.marks[i]&misreplicated == 0 { // a pin does not hold up a repair
 		return false
 	}
-	large := r.liveBytes() > s.set.SplitBytes || r.Bytes > HistoryFactor*s.set.SplitBytes
-	if !large {
+	if !s.exceedsSmall(r) {
 		return false
 	}
 	if s.forecast { // it needs no split key
@@ -32,6 +31,11 @@ func (s *survey) halvable(i int32) bool {
 	}
 	searching := s.now-max(r.SplitAt, r.ChangedAt, r.LeaderSince) < divideAgainAfter
 	return !s.set.Paused[SplitRanges] && (r.SplitKey != nil || searching)
+}
+
+// exceedsSmall reports whether a range has so much data that only the necessary part of it should be copied.
+func (s *survey) exceedsSmall(r *Range) bool {
+	return r.liveBytes() > s.set.SplitBytes || r.Bytes > HistoryFactor*s.set.SplitBytes
 }
 
 // wantHalf asks the split scheduler to halve range i, and reports whether it can. In any case, the range does not merge.

@@ -64,6 +64,9 @@ func (p *Planner) needsHandover() bool {
 	if !groupIsStable || nodeWasAway {
 		return false
 	}
+	if p.draft.plan.recutting { // the new ranges may be led elsewhere, and the next planner would not finish them
+		return false
+	}
 	plannerIsNew := p.c.HotSince != nil && p.c.Now-u.trends.Since < seconds(saturatedSeconds)
 	if plannerIsNew {
 		return false

@@ -81,10 +81,13 @@ func (p *Planner) planMerge(i int32, reason string) {
 func (p *Planner) mergeOne(i int32) {
 	left := &p.ranges[i-1]
 	to, spread := p.survey.missingBeside(i)
+	recut := p.survey.superseded(i)
 	switch {
+	case to < 0 && recut:
+		p.planMerge(i, recutReason)
 	case to < 0:
 		p.planMerge(i, "both ranges are small")
-	case p.draft.plan.awaitsRelief:
+	case p.draft.plan.awaitsRelief && !recut:
 		p.draft.refuse(i, to, awaitingRelief)
 	case p.ledger.limited(p.survey.pools[i]) && p.survey.pools[i].target == 1:
 		// A single replica moves by way of two voters. In a cluster of two nodes both of them would stay.
@@ -146,6 +149,9 @@ func (s *survey) outsiders(i int32, voters []int32) (outsiders []int32) {
 
 // smallPair reports whether range i should be merged with its left neighbor, even if it has to move for that.
 func (s *survey) smallPair(i int32) bool {
+	if s.superseded(i) {
+		return s.staysSmall(i) && s.mergeable(i)
+	}
 	small := s.ranges[i-1].Bytes+s.ranges[i].Bytes < s.set.MergeBytes
 	if !small || !s.staysSmall(i) {
 		return false

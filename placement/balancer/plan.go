@@ -42,6 +42,8 @@ type Plan struct {
 	repairing map[ids.NodeID]bool
 	// awaitsRelief is set while optional moves wait for the relief of hot nodes.
 	awaitsRelief bool
+	// recutting is set while busy ranges are getting new boundaries, or are about to.
+	recutting bool
 }
 
 // Arrival is a new replica that is not up to date yet.
@@ -146,6 +148,7 @@ func (p *Planner) Plan(c *Cluster) *Plan {
 		p.observed = observe(ranges, p.observed, c.Settings.OnDemand, last, next)
 		ranges = p.observed
 	}
+	p.survey.recut = last.Recut
 	p.prepareWith(c, ranges, last.Limits)
 	p.usage.measure(&p.ledger, &p.survey, last, next)
 	p.usage.measureLeadership()

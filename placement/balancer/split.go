@@ -16,6 +16,7 @@ func SplitLeases(splitLoad float64) uint64 { return uint64(3 * min(splitLoad, 1e
 func (p *Planner) split() {
 	p.splitAtRules()
 	p.divideCostly()
+	p.recut()
 	for _, i := range p.survey.large {
 		r := &p.ranges[i]
 		load := r.Writes + r.Reads

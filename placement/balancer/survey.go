@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -24,6 +25,8 @@ type survey struct {
 	byRate bool
 	// repairing is set while a new replica is on its way to replace a lost one.
 	repairing bool
+	// recut has the boundaries that busy ranges are about to get (recut.go).
+	recut trend.Recut
 
 	marks   []mark
 	leaders []int32 // the node that leads the range, or -1
@@ -280,6 +283,9 @@ func (s *survey) scanSize(i int32) {
 	}
 	if i > 0 && r.trend != nil && s.spreadsLoad(i) {
 		r.trend.BusyAt = s.now
+	}
+	if s.superseded(i) { // it will follow its neighbor, even if it cannot merge yet
+		s.marks[i] |= unplaced
 	}
 	// Pairs do not overlap: of three small ranges in a row, the first two are merged.
 	paired := len(s.small) > 0 && s.small[len(s.small)-1] == i-1

@@ -46,7 +46,7 @@ func ledShares(s *simulation) map[ids.NodeID]float64 {
 }
 
 // wantReserved checks that the sequencer's node leads no load, that the others lead equal shares, and that all keep up.
-func wantReserved(t *testing.T, s *simulation) {
+func wantReserved(t *testing.T, s *simulation, demandMax float64) {
 	t.Helper()
 	shares := ledShares(s)
 	for _, n := range s.cluster.Nodes {
@@ -56,7 +56,7 @@ func wantReserved(t *testing.T, s *simulation) {
 		} else if relative < 0.8 || relative > 1.2 {
 			t.Errorf("%s leads %.2f times its share", n.Name, relative)
 		}
-		atMost(t, "CPU demand of "+n.Name, s.nodes[n.ID].demand/n.CPUs, 0.9)
+		atMost(t, "CPU demand of "+n.Name, s.nodes[n.ID].demand/n.CPUs, demandMax)
 	}
 }
 
@@ -73,34 +73,79 @@ func grownCluster(t *testing.T, seed uint64, nodes int, load string) *simulation
 		list("events", fmt.Sprintf("{at: 1s, load: {ranges: 1, %s}}", load), fmt.Sprintf("{at: 1s, add: {count: %d, cpus: 1}}", nodes-3)))
 }
 
+// nodeLoads have the rate of each kind of request that keeps one node busy.
+var nodeLoads = []struct {
+	kind string
+	rate int
+}{{"writes", nodeWrites}, {"reads", nodeReads}}
+
 // TestLoopGrowthRelievesSequencer: after growth under a saturating load, the sequencer gets a node to itself.
 func TestLoopGrowthRelievesSequencer(t *testing.T) {
-	const nodes = 9
-	for _, load := range []string{fmt.Sprint("writes: ", (nodes-1)*nodeWrites), fmt.Sprint("reads: ", (nodes-1)*nodeReads)} {
-		t.Run(load, func(t *testing.T) {
-			eachSeed(t, func(t *testing.T, seed uint64) {
-				s := grownCluster(t, seed, nodes, load)
-				steps := stepsDuring(t, s, 2*time.Minute)
-				atMost(t, "moves of the sequencer", float64(sequencerMoves(steps)), 1)
-				wantReserved(t, s)
-				wantRest(t, s, longtest.Pick(15*time.Minute, 90*time.Minute))
+	// With eight or twelve nodes, replicas may have to move again, because they do not divide as well.
+	for nodes, settling := range map[int]time.Duration{8: 5 * time.Minute, 9: 2 * time.Minute, 12: 5 * time.Minute} {
+		for _, load := range nodeLoads {
+			t.Run(fmt.Sprintf("nodes=%d,%s", nodes, load.kind), func(t *testing.T) {
+				eachSeed(t, func(t *testing.T, seed uint64) {
+					s := grownCluster(t, seed, nodes, fmt.Sprintf("%s: %d", load.kind, (nodes-1)*load.rate))
+					steps := stepsDuring(t, s, settling)
+					atMost(t, "moves of the sequencer", float64(sequencerMoves(steps)), 1)
+					wantReserved(t, s, 0.9)
+					wantRest(t, s, longtest.Pick(15*time.Minute, 90*time.Minute))
+				})
 			})
-		})
+		}
 	}
 }
 
-// TestLoopOtherSizesRelieveSequencer: the replicas may need longer to even out, because they do not divide as well.
-func TestLoopOtherSizesRelieveSequencer(t *testing.T) {
-	for _, nodes := range []int{8, 12} {
-		t.Run(fmt.Sprint("nodes=", nodes), func(t *testing.T) {
-			eachSeed(t, func(t *testing.T, seed uint64) {
-				s := grownCluster(t, seed, nodes, fmt.Sprint("writes: ", (nodes-1)*nodeWrites))
-				steps := stepsDuring(t, s, 20*time.Minute)
-				atMost(t, "moves of the sequencer", float64(sequencerMoves(steps)), 1)
-				atMost(t, "load that the sequencer's node leads", ledShares(s)[s.cluster.Settings.Home], 0)
-				wantRest(t, s, 10*time.Minute)
+// TestLoopStepwiseGrowth: the pieces that suited a smaller cluster are recut after each growth.
+func TestLoopStepwiseGrowth(t *testing.T) {
+	for _, sizes := range [][]int{{6, 9}, {5, 9}, {4, 6, 9}, {8, 9}, {9, 10}, {9, 12}} {
+		for _, load := range nodeLoads {
+			t.Run(fmt.Sprintf("nodes=%v,%s", sizes, load.kind), func(t *testing.T) {
+				eachSeed(t, func(t *testing.T, seed uint64) { testStepwiseGrowth(t, seed, sizes, load.kind, load.rate) })
 			})
-		})
+		}
+	}
+}
+
+// testStepwiseGrowth grows three nodes to each of the sizes in turn. The load keeps all nodes busy that should lead.
+func testStepwiseGrowth(t *testing.T, seed uint64, sizes []int, kind string, rate int) {
+	// Overloaded leaders understate their load, so a second recut may have to correct the first.
+	const stage, settling, reservesFrom = 15 * time.Minute, 8 * time.Minute, 8
+	var events, shifts []string
+	nodes, leaders := 3, 0
+	for i, size := range sizes {
+		at, before := time.Duration(i)*stage+time.Second, leaders
+		if leaders = size; size >= reservesFrom {
+			leaders--
+		}
+		events = append(events, fmt.Sprintf("{at: %v, add: {count: %d, cpus: 1}}", at, size-nodes))
+		shifts = append(shifts, fmt.Sprintf("{at: %v, %s: %d}", at, kind, (leaders-before)*rate))
+		nodes = size
+	}
+	s := prepareLoop(t, seed, "nodes: [{count: 3, cpus: 1}]", "data: [{size: 32MiB}]", list("events", events...),
+		list("workload", shifts...), "planEvery: 1s", "duration: 3h")
+	for _, size := range sizes {
+		steps := stepsDuring(t, s, settling)
+		atMost(t, "moves of the sequencer", float64(sequencerMoves(steps)), 1)
+		if size >= reservesFrom {
+			wantReserved(t, s, 1)
+		} else {
+			wantEven(t, s)
+		}
+		wantRest(t, s, stage-settling)
+	}
+	wantRest(t, s, longtest.Pick(0, 90*time.Minute))
+}
+
+// wantEven checks that all nodes lead about equal shares.
+func wantEven(t *testing.T, s *simulation) {
+	t.Helper()
+	shares := ledShares(s)
+	for _, n := range s.cluster.Nodes {
+		if relative := shares[n.ID] * float64(len(s.cluster.Nodes)); relative < 0.8 || relative > 1.2 {
+			t.Errorf("%s leads %.2f times its share", n.Name, relative)
+		}
 	}
 }
 

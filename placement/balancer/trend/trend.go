@@ -43,6 +43,9 @@ type Trends struct {
 	ResizedAt time.Duration
 	// AwayAt is the last time at which a node was unreachable, drained or unfit.
 	AwayAt time.Duration
+	// EvenAt is the last time at which no ranges were waiting for a recut.
+	EvenAt time.Duration
+	Recut  Recut
 	// Ranges are in key order.
 	Ranges []Range
 	Nodes  map[ids.NodeID]Node
@@ -83,7 +86,7 @@ type Node struct {
 
 // Resume returns the trends of a new placement leader, which knows only the stored limits.
 func Resume(limits Limits) *Trends {
-	return &Trends{At: Never, Since: Never, ReliefAt: Never, ResizedAt: Never, AwayAt: Never, Limits: limits}
+	return &Trends{At: Never, Since: Never, ReliefAt: Never, ResizedAt: Never, AwayAt: Never, Recut: Recut{At: Never}, Limits: limits}
 }
 
 // Next returns the trends for a plan at the given time, without ranges and nodes.
@@ -91,7 +94,7 @@ func (t *Trends) Next(now time.Duration) *Trends {
 	next := *t
 	next.At, next.passed = now, max(now-t.At, 0)
 	if t.Since == Never {
-		next.Since = now
+		next.Since, next.EvenAt = now, now
 	}
 	next.Ranges, next.Nodes, next.Limits = nil, make(map[ids.NodeID]Node, len(t.Nodes)), maps.Clone(t.Limits)
 	return &next
@@ -150,6 +153,7 @@ func (t *Trends) ObserveRanges(last *Trends, count int, sample func(i int) Sampl
 		switch {
 		case len(before) == 0 || !bytes.Equal(r.Span.Start, s.Span.Start) || !bytes.Equal(r.Span.End, s.Span.End):
 			r.Span, r.Load, r.Peak, r.sized = s.Span, s.Load, 0, false
+			r.TriedAt = Never // the guess was about another load
 		case s.Load > riseFactor*r.Load:
 			r.Load += rising * (s.Load - r.Load)
 		default:

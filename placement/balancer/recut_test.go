@@ -1,0 +1,119 @@
+package balancer
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/observe/cost"
+	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// partKey returns the key after so many sixteenths of range i.
+func partKey(i, parts int) []byte { return fmt.Appendf(key(i), "/%02d", parts) }
+
+// unevenCluster has three equal ranges on four nodes. Their leaders are saturated, and have sampled their keys.
+func unevenCluster(t *testing.T) *Cluster {
+	c := parseCluster(t, "a b c d", "a* b c | b* c d | c* d a")
+	c.Settings = Settings{LeaderPolicy: LeadersSpread, OnDemand: true, Paused: map[string]bool{Replicas: true, Hot: true, Leaders: true}}
+	c.HotSince = map[ids.NodeID]time.Duration{}
+	for i, used := range []float64{1, 1, 1, 0.4} {
+		c.Nodes[i].CPUs, c.Nodes[i].UsedCPUs = 1, used
+	}
+	for i := range c.Ranges {
+		r := &c.Ranges[i]
+		r.Reads, r.Cost, r.Division = 20_000, 20_000, &cost.Division{}
+		for parts := 1; parts < cost.PiecesMax; parts++ {
+			r.Division.Keys = append(r.Division.Keys, partKey(i, parts))
+		}
+	}
+	return c
+}
+
+// firstSteps plans every second, until a plan has steps or the time is over. It returns the last plan.
+func firstSteps(c *Cluster, within time.Duration) (plan *Plan) {
+	for end := c.Now + within; c.Now < end; c.Now += time.Second {
+		plan = MakePlan(c)
+		c.Trends = plan.Trends
+		if len(plan.Steps) > 0 {
+			break
+		}
+	}
+	return plan
+}
+
+func TestRecutChoosesEvenBoundaries(t *testing.T) {
+	c := unevenCluster(t)
+	if plan := firstSteps(c, seconds(saturatedSeconds)); len(plan.Steps) > 0 {
+		t.Fatalf("planned %q for a brief load", script(plan))
+	}
+	var want []string
+	for i, parts := range []int{12, 8, 4} {
+		want = append(want, fmt.Sprintf("%d split %s", 10+i, ids.KeyString(partKey(i, parts))))
+	}
+	if plan := firstSteps(c, time.Minute); script(plan) != strings.Join(want, "; ") {
+		t.Errorf("planned %q, expected %q\n%s", script(plan), want, refusals(plan))
+	}
+}
+
+func TestRecutIsRefused(t *testing.T) {
+	for name, change := range map[string]func(c *Cluster){
+		"even":           func(c *Cluster) { c.Ranges = append(c.Ranges[:2], halves(c.Ranges[2], partKey(2, 8))...) },
+		"not saturated":  func(c *Cluster) { c.Nodes[0].UsedCPUs, c.Nodes[1].UsedCPUs, c.Nodes[2].UsedCPUs = 0.6, 0.6, 0.6 },
+		"a manual split": func(c *Cluster) { c.Ranges[1].Kept = true },
+		"a large range":  func(c *Cluster) { c.Ranges[1].Bytes = 1 << 30 },
+		"a pinned range": func(c *Cluster) { c.Ranges[1].Pinned = true },
+		"a hot key":      func(c *Cluster) { c.Ranges[1].Division = &cost.Division{Obstacle: cost.SingleKey} },
+		"too few keys":   func(c *Cluster) { c.Ranges[1].Division.Keys = c.Ranges[1].Division.Keys[:7] },
+		"no sample yet":  func(c *Cluster) { c.Ranges[1].Division = nil },
+		"few callers":    func(c *Cluster) { c.Latency = 5 * time.Millisecond },
+		"paused merges":  func(c *Cluster) { c.Settings.Paused[MergeRanges] = true },
+		"a fixed size":   func(c *Cluster) { c.Settings.OnDemand = false },
+		"a recent recut": func(c *Cluster) {
+			c.Trends = trend.Resume(nil)
+			c.Trends.Recut = trend.Recut{At: c.Now, Backoff: recutWithin}
+		},
+	} {
+		c := unevenCluster(t)
+		change(c)
+		if plan := firstSteps(c, 2*time.Minute); len(plan.Steps) > 0 {
+			t.Errorf("%s: planned %q", name, script(plan))
+		}
+	}
+}
+
+// halves returns a range as it is after a split. Each half has the cost of the whole, as it may in the first reports.
+func halves(r Range, at []byte) []Range {
+	left, right := *r.Desc, *r.Desc
+	left.Span.End = at
+	right.Span.Start, right.ID = at, right.ID+10
+	both := []Range{r, r}
+	both[0].Desc, both[1].Desc = &left, &right
+	return both
+}
+
+// Ranges merge across an old boundary only once both have been split, and never across a new one.
+func TestRecutMergesOldBoundaries(t *testing.T) {
+	c := unevenCluster(t)
+	firstSteps(c, 2*time.Minute)
+	whole := c.Ranges
+	merges := func() (steps []string) {
+		for _, step := range MakePlan(c).Steps {
+			if step.Scheduler == MergeRanges {
+				steps = append(steps, fmt.Sprint(step.Range, " ", step.Kind, " ", nodeName(step.Node)))
+			}
+		}
+		return steps
+	}
+	c.Ranges = slices.Concat(halves(whole[0], partKey(0, 12)), whole[1:])
+	if got := merges(); got != nil {
+		t.Errorf("planned %q before the second split", got)
+	}
+	c.Ranges = slices.Concat(c.Ranges[:2], halves(whole[1], partKey(1, 8)), whole[2:])
+	if got, want := merges(), []string{"11 add-learner a"}; !slices.Equal(got, want) {
+		t.Errorf("planned %q, expected %q", got, want)
+	}
+}
