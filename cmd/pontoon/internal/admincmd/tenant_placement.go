@@ -133,6 +133,9 @@ func (l *tenantLayout) placement() *tenantPlacement {
 	if unmet := l.unmetRule(); unmet != nil {
 		p := newTenantPlacement(placedPending)
 		p.Advice = []string{fmt.Sprintf("Its endpoints are shown once its ranges meet the rule for %v: see pontoon rule list.", unmet)}
+		if obstacle := l.status[unmet.Prefix].Unmet; obstacle != "" {
+			p.Advice = append(p.Advice, "That rule cannot be met: "+obstacle)
+		}
 		return p
 	}
 	canMove := func(r *rule.Rule) bool { return !l.isPinnedBy(r) }

@@ -132,6 +132,11 @@ func TestTenantPlacement(t *testing.T) {
 		{name: "not split yet", state: placedPending, advice: `"/blue/"`,
 			setUp: func(s *tenantScene) { s.pin().Start = ids.UserKey([]byte("/a")) }},
 		{name: "not moved yet", state: placedPending, setUp: func(s *tenantScene) { s.pin().Replicas[0].Node = 4 }},
+		{name: "a rule that cannot be met", state: placedPending, advice: "cannot be met: no node has disk=ssd",
+			setUp: func(s *tenantScene) {
+				s.addRule("/blue/", "disk=ssd").Unmet = "no node has disk=ssd"
+				s.addRange("/blue/", "/blue0", 1, 2, 3)
+			}},
 		{name: "still copying", state: placedPending, setUp: func(s *tenantScene) { s.pin().Replicas[0].Learner = true }},
 		{name: "too few replicas", state: placedPending,
 			setUp: func(s *tenantScene) {
