@@ -75,7 +75,7 @@ var modes = []mode{
 	{"grow", "Pontoon alone: puts while -size keys split a range and two nodes join; then a repair", 1, grow},
 	{"capacity", "Pontoon alone: six nodes with -size keys; latency, memory, restart, replacement, backup", 1, capacity},
 	{"cold", "Pontoon alone: -size keys with a quarter of their size as memory; a restart and a join; needs root", 1, cold},
-	{"soak", "Pontoon alone: an hour of kube, and one of aging: tenants and nodes come and go; nothing may keep growing", 1, soak},
+	{"soak", "Pontoon alone: an hour each of kube, aging (tenants and nodes come and go) and watchers (slow ones); nothing may keep growing", 1, soak},
 }
 
 // scratch is the directory with the binaries and data of this run.

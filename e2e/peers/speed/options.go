@@ -205,7 +205,7 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 	fs.DurationVar(&o.election, "election", 0, "scale, tune, watches: election timeout of every store; 0: its default")
 	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale, tune, floods, gigabytes, kube: do not measure etcd")
 	fs.StringVar(&o.profile, "profile", "", "scale, tune, watches, floods: save CPU profiles, metrics and logs in this `directory`; "+
-		"gigabytes: only the profiles; soak: save goroutines, heaps and metrics of aging; kube: save logs")
+		"gigabytes: only the profiles; soak: save goroutines, heaps and metrics of aging and watchers; kube: save logs")
 	o.kube.register(fs)
 	o.scale.register(fs)
 }

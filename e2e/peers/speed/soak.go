@@ -14,13 +14,16 @@ import (
 // soakSamples is the number of intervals into which a soak is divided.
 const soakSamples = 60
 
-// soak runs two long workloads sequentially.
+// soak runs three long workloads sequentially.
 func soak(o *options) (figures []*figure, err error) {
-	if err = o.checkOnly("kube", "aging"); err == nil && o.selected("kube") {
+	if err = o.checkOnly("kube", "aging", "watchers"); err == nil && o.selected("kube") {
 		figures = soakKube(o)
 	}
 	if err == nil && o.selected("aging") {
 		figures = append(figures, soakAging(o)...)
+	}
+	if err == nil && o.selected("watchers") {
+		figures = append(figures, soakWatchers(o)...)
 	}
 	return figures, err
 }
