@@ -148,7 +148,10 @@ func (p *Planner) Plan(c *Cluster) *Plan {
 		p.observed = observe(ranges, p.observed, c.Settings.OnDemand, last, next)
 		ranges = p.observed
 	}
-	p.survey.recut = last.Recut
+	if c.Now-next.Recut.At >= recutWithin { // not left to the split scheduler, which may be paused
+		next.Recut.Keys = nil
+	}
+	p.survey.recut = next.Recut
 	p.prepareWith(c, ranges, last.Limits)
 	p.usage.measure(&p.ledger, &p.survey, last, next)
 	p.usage.measureLeadership()

@@ -117,3 +117,39 @@ func TestRecutMergesOldBoundaries(t *testing.T) {
 		t.Errorf("planned %q, expected %q", got, want)
 	}
 }
+
+// recutSteps returns the steps of a plan that belong to a recut.
+func recutSteps(plan *Plan) (steps []Step) {
+	for _, step := range plan.Steps {
+		if step.Reason == recutReason {
+			steps = append(steps, step)
+		}
+	}
+	return steps
+}
+
+// begunRecut returns unevenCluster just after it has planned its splits, none of which has happened.
+func begunRecut(t *testing.T) *Cluster {
+	c := unevenCluster(t)
+	if plan := firstSteps(c, 2*time.Minute); len(recutSteps(plan)) == 0 {
+		t.Fatalf("no recut begins:\n%s", refusals(plan))
+	}
+	return c
+}
+
+// A pause of the splits must not preserve a recut, whose keys suit only the load of its time.
+func TestRecutExpiresWhileSplitsArePaused(t *testing.T) {
+	c := begunRecut(t)
+	c.Settings.Paused[SplitRanges] = true
+	firstSteps(c, recutWithin+time.Minute)
+	if c.Trends.Recut.Keys != nil {
+		t.Errorf("the recut is still under way after %v", c.Now-c.Trends.Recut.At)
+	}
+	c.Settings.Paused[SplitRanges] = false
+	for i := range c.Nodes {
+		c.Nodes[i].UsedCPUs = 0.1
+	}
+	if plan := MakePlan(c); len(plan.Steps) > 0 {
+		t.Errorf("planned %q for an idle cluster", script(plan))
+	}
+}
