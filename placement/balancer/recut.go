@@ -91,16 +91,23 @@ func (p *Planner) mayRecut() bool {
 	switch {
 	case p.c.HotSince == nil: // the next plan would not remember the new boundaries
 		return false
-	case !p.set.OnDemand || p.survey.byRate || p.set.Paused[MergeRanges]:
+	case !p.set.OnDemand || p.survey.byRate || p.mergesArePaused():
 		return false
 	case p.set.LeaderPolicy != LeadersSpread || p.set.confined():
 		return false
 	case p.c.Now-max(trends.AwayAt, trends.ResizedAt) < divideAgainAfter:
 		return false
 	}
+	isLearner := func(a account) bool { return a.isLearner }
+	if slices.ContainsFunc(p.ledger.nodes, isLearner) { // its replicas prevent merges until it is promoted
+		return false
+	}
 	saturated := func(a account) bool { return a.utilization() >= saturatedFrom }
 	return slices.ContainsFunc(p.ledger.nodes, saturated)
 }
+
+// mergesArePaused reports whether an operator has paused merges, or the moves that they need.
+func (p *Planner) mergesArePaused() bool { return p.set.Paused[MergeRanges] || p.set.Paused[Finish] }
 
 // recuttable reports whether range i is cheap to copy, and free to move.
 func (s *survey) recuttable(i int32) bool {
@@ -111,7 +118,7 @@ func (s *survey) recuttable(i int32) bool {
 	case r.Pinned || r.Scattered || !s.pools[i].hasChoice():
 		return false
 	}
-	return !s.exceedsSmall(r)
+	return !r.Unmeasured && !s.exceedsSmall(r)
 }
 
 // boundaryMayMove reports whether neither an operator nor a rule needs the boundary at the start of range i.
@@ -136,6 +143,9 @@ func (p *Planner) busyRunIn(pieces []int32) *busyRun {
 		return nil
 	}
 	nodes, total := p.survey.sharers(pieces[0])
+	if !p.suitEqualShares(nodes, pieces) {
+		return nil
+	}
 	run := &busyRun{pieces: pieces, nodes: len(nodes)}
 	reported := 0.0
 	for _, i := range pieces {
@@ -146,6 +156,22 @@ func (p *Planner) busyRunIn(pieces []int32) *busyRun {
 		return nil
 	}
 	return run
+}
+
+// suitEqualShares reports whether each of the nodes could take a piece, and serve it about as well as most others. A piece that
+// overloads a weak node would be too large to add to any other.
+func (p *Planner) suitEqualShares(nodes, pieces []int32) bool {
+	var cpus []float64
+	for _, n := range nodes {
+		a := &p.ledger.nodes[n]
+		hasRoom := func(i int32) bool { return p.survey.hasReplica(i, n) || p.survey.fits(i, n) }
+		if a.ineligible != "" || !slices.ContainsFunc(pieces, hasRoom) {
+			return false
+		}
+		cpus = append(cpus, a.CPUs)
+	}
+	slices.Sort(cpus)
+	return len(cpus) > 0 && cpus[0] >= spareBelow*cpus[len(cpus)/2]
 }
 
 // isUneven reports whether a node is saturated by more than its share of a run, and no other leaders would change that.
@@ -291,6 +317,10 @@ func (r *Range) keyAfter(parts int) (key []byte, obstacle string) {
 // continueRecut plans the splits at the new boundaries. It ends the recut once the old ones are gone too.
 func (p *Planner) continueRecut() {
 	recut := &p.usage.trends.Recut
+	if p.recutIsOverruled() {
+		recut.Keys = nil
+		return
+	}
 	p.survey.recut = *recut
 	complete := true
 	for i := range int32(len(p.ranges)) {
@@ -307,11 +337,17 @@ func (p *Planner) continueRecut() {
 			p.draft.step(i, Step{Kind: Split, Key: keys[0], MoreKeys: keys[1:], Reason: recutReason})
 		}
 	}
-	if complete || p.c.Now-recut.At >= recutWithin {
+	if complete {
 		recut.Keys = nil
 		return
 	}
 	p.draft.plan.recutting = true
+}
+
+// recutIsOverruled reports whether an operator has since paused the merges of the recut, or pinned one of its ranges.
+func (p *Planner) recutIsOverruled() bool {
+	pinned := func(r Range) bool { return r.Pinned && p.usage.trends.Recut.Covers(r.Desc.Span) }
+	return p.mergesArePaused() || slices.ContainsFunc(p.ranges, pinned)
 }
 
 const recutReason = "gives each node an equal part of the load"

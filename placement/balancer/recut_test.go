@@ -137,6 +137,28 @@ func begunRecut(t *testing.T) *Cluster {
 	return c
 }
 
+// A recut must not begin if its merges may be large or impossible, or if some node cannot get its piece.
+func TestRecutNeedsAllItsSteps(t *testing.T) {
+	for name, change := range map[string]func(c *Cluster){
+		"an unknown size": func(c *Cluster) { c.Ranges[1].Unmeasured = true },
+		"paused moves":    func(c *Cluster) { c.Settings.Paused[Finish] = true },
+		"a full disk": func(c *Cluster) {
+			c.Nodes = append(c.Nodes, parseNodes(t, "e:full")...)
+			c.Nodes[4].CPUs = 1
+		},
+		"a small disk": func(c *Cluster) {
+			c.Nodes = append(c.Nodes, parseNodes(t, "e")...)
+			c.Nodes[4].CPUs, c.Nodes[4].CapacityBytes, c.Nodes[4].FreeBytes = 1, 1<<20, 1<<20
+		},
+	} {
+		c := unevenCluster(t)
+		change(c)
+		if plan := firstSteps(c, 2*time.Minute); len(recutSteps(plan)) > 0 {
+			t.Errorf("%s: planned %q", name, script(plan))
+		}
+	}
+}
+
 // A pause of the splits must not preserve a recut, whose keys suit only the load of its time.
 func TestRecutExpiresWhileSplitsArePaused(t *testing.T) {
 	c := begunRecut(t)
@@ -151,5 +173,31 @@ func TestRecutExpiresWhileSplitsArePaused(t *testing.T) {
 	}
 	if plan := MakePlan(c); len(plan.Steps) > 0 {
 		t.Errorf("planned %q for an idle cluster", script(plan))
+	}
+}
+
+func TestRecutYieldsHalfway(t *testing.T) {
+	for name, change := range map[string]func(c *Cluster){
+		"paused merges": func(c *Cluster) { c.Settings.Paused[MergeRanges] = true },
+		"a pin":         func(c *Cluster) { c.Ranges[1].Pinned, c.Ranges[1].Kept, c.Ranges[2].Kept = true, true, true },
+	} {
+		c := begunRecut(t)
+		change(c)
+		if plan := MakePlan(c); len(recutSteps(plan)) > 0 {
+			t.Errorf("%s: planned %q", name, script(plan))
+		}
+	}
+}
+
+// A learner member prevents merges for as long as it stays, so the sequencer must not wait for a recut.
+func TestImpossibleRecutDelaysNoHandover(t *testing.T) {
+	c := reservedCluster(t, "a* b c d i j+", "a* b c j+ | a b* c j+ | a b c* j+ | d* e f j+ | d e* f j+ | d e f* j+")
+	c.Nodes = append(c.Nodes, parseNodes(t, "j")...)
+	c.Nodes[9].Labels = map[string]string{ids.LearnerLabel: "true"}
+	c.HotSince = map[ids.NodeID]time.Duration{}
+	c.Settings.OnDemand = true
+	c.Settings.Paused = map[string]bool{Replicas: true, Hot: true}
+	if plan := firstSteps(c, 10*time.Minute); script(plan) != "1 lead i" {
+		t.Errorf("planned %q\n%s", script(plan), refusals(plan))
 	}
 }
