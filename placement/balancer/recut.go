@@ -19,16 +19,15 @@ import (
 //	split     |  1  |1|  2|2  |3|  3  |     at keys that the leaders sample, as for a division
 //	merge     |     |     |     |     |     across the old boundaries (merge.go)
 //
-// The new boundaries are chosen once and kept in the trends, because costs are unreliable while ranges change. If they are
-// lost with the placement leader, its successor starts from the ranges as they are.
+// Only a change in the number of nodes allows a recut. Boundaries that followed a shifting load would cost more copies than
+// they save. They are chosen once and kept in the trends, because costs are unreliable while ranges change. If they are lost
+// with the placement leader, its successor leaves the ranges as they are.
 //
 // Only small ranges are recut, because the merges copy much of their data. Large ones are halved and moved (halve.go).
 
 const (
-	// recutWithin is the time after which an incomplete recut is given up. It is also the least time between two of them.
+	// recutWithin is the time after which an incomplete recut is given up, and a complete one may be corrected.
 	recutWithin = 5 * time.Minute
-	// recutBackoffMax is the longest wait for the next recut.
-	recutBackoffMax = time.Hour
 	// steadyAfter is how long pieces must have been left alone before their average costs can be compared.
 	steadyAfter = 2 * divideAgainAfter
 	// piecesPerNodeMax excludes load that is spread over many ranges, which transfers and moves can even out.
@@ -91,6 +90,8 @@ func (p *Planner) mayRecut() bool {
 	switch {
 	case p.c.HotSince == nil: // the next plan would not remember the new boundaries
 		return false
+	case !p.resizedSinceRecut() && !p.mayCorrectRecut():
+		return false
 	case !p.set.OnDemand || p.survey.byRate || p.mergesArePaused():
 		return false
 	case p.set.LeaderPolicy != LeadersSpread || p.set.confined():
@@ -104,6 +105,15 @@ func (p *Planner) mayRecut() bool {
 	}
 	saturated := func(a account) bool { return a.utilization() >= saturatedFrom }
 	return slices.ContainsFunc(p.ledger.nodes, saturated)
+}
+
+func (p *Planner) resizedSinceRecut() bool { return p.usage.trends.ResizedAt > p.usage.trends.Recut.At }
+
+// mayCorrectRecut reports whether the result of the last recut is still being checked. Overloaded leaders understate their
+// load, so the first boundaries may be off.
+func (p *Planner) mayCorrectRecut() bool {
+	last := &p.usage.trends.Recut
+	return !last.IsCorrection && p.c.Now-last.At < 2*recutWithin
 }
 
 // mergesArePaused reports whether an operator has paused merges, or the moves that they need.
@@ -184,10 +194,7 @@ func (p *Planner) isUneven(run *busyRun) bool {
 	// proves that the number of pieces is wrong.
 	excess := 2 * p.set.LeaderTolerance
 	leavesNodeIdle := slices.Min(levels) < vacantBelow*run.share()
-	// Overloaded leaders understate their load, so the result of a first recut is checked once, and more strictly.
-	last := &p.usage.trends.Recut
-	followsUp := last.Backoff == recutWithin && p.c.Now-last.At < 2*recutWithin
-	if leavesNodeIdle || followsUp {
+	if leavesNodeIdle || p.mayCorrectRecut() {
 		excess = p.set.LeaderTolerance
 	}
 	limit := (1 + excess) * run.share()
@@ -226,9 +233,8 @@ func (p *Planner) beginRecut(run *busyRun) bool {
 		why := fmt.Sprintf("%d busy ranges cannot load %d nodes evenly", len(run.pieces), run.nodes)
 		p.draft.refuse(run.pieces[0], -1, why+", but "+text)
 	}
-	last := trends.Recut
-	repeated := trends.ResizedAt < last.At && p.c.Now-last.At < 2*recutBackoffMax
-	if repeated && p.c.Now-last.At < last.Backoff {
+	corrects := !p.resizedSinceRecut()
+	if corrects && p.c.Now-trends.Recut.At < recutWithin {
 		refuse("their boundaries were changed recently")
 		return false
 	}
@@ -251,13 +257,9 @@ func (p *Planner) beginRecut(run *busyRun) bool {
 		refuse("their leaders are still sampling split keys")
 		return false
 	}
-	backoff := recutWithin
-	if repeated { // the load may be shifting faster than boundaries can follow
-		backoff = min(2*last.Backoff, recutBackoffMax)
-	}
 	first, final := p.ranges[run.pieces[0]].Desc, p.ranges[run.pieces[len(run.pieces)-1]].Desc
 	span := ids.Span{Start: first.Span.Start, End: final.Span.End}
-	trends.Recut = trend.Recut{At: p.c.Now, Backoff: backoff, Span: span, Keys: keys}
+	trends.Recut = trend.Recut{At: p.c.Now, IsCorrection: corrects, Span: span, Keys: keys}
 	return true
 }
 

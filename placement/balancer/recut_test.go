@@ -15,11 +15,13 @@ import (
 // partKey returns the key after so many sixteenths of range i.
 func partKey(i, parts int) []byte { return fmt.Appendf(key(i), "/%02d", parts) }
 
-// unevenCluster has three equal ranges on four nodes. Their leaders are saturated, and have sampled their keys.
+// unevenCluster has three equal ranges on four nodes, one of which is new. Their leaders are saturated, and have sampled their keys.
 func unevenCluster(t *testing.T) *Cluster {
 	c := parseCluster(t, "a b c d", "a* b c | b* c d | c* d a")
 	c.Settings = Settings{LeaderPolicy: LeadersSpread, OnDemand: true, Paused: map[string]bool{Replicas: true, Hot: true, Leaders: true}}
 	c.HotSince = map[ids.NodeID]time.Duration{}
+	c.Trends = trend.Resume(nil)
+	c.Trends.Usable = 3
 	for i, used := range []float64{1, 1, 1, 0.4} {
 		c.Nodes[i].CPUs, c.Nodes[i].UsedCPUs = 1, used
 	}
@@ -72,9 +74,14 @@ func TestRecutIsRefused(t *testing.T) {
 		"few callers":    func(c *Cluster) { c.Latency = 5 * time.Millisecond },
 		"paused merges":  func(c *Cluster) { c.Settings.Paused[MergeRanges] = true },
 		"a fixed size":   func(c *Cluster) { c.Settings.OnDemand = false },
+		"no new node":    func(c *Cluster) { c.Trends.Usable = 4 },
 		"a recent recut": func(c *Cluster) {
-			c.Trends = trend.Resume(nil)
-			c.Trends.Recut = trend.Recut{At: c.Now, Backoff: recutWithin}
+			c.Trends.Usable = 4
+			c.Trends.Recut = trend.Recut{At: c.Now}
+		},
+		"a corrected recut": func(c *Cluster) {
+			c.Trends.Usable = 4
+			c.Trends.Recut = trend.Recut{At: c.Now - recutWithin, IsCorrection: true}
 		},
 	} {
 		c := unevenCluster(t)
@@ -82,6 +89,16 @@ func TestRecutIsRefused(t *testing.T) {
 		if plan := firstSteps(c, 2*time.Minute); len(plan.Steps) > 0 {
 			t.Errorf("%s: planned %q", name, script(plan))
 		}
+	}
+}
+
+func TestRecutIsCorrected(t *testing.T) {
+	c := unevenCluster(t)
+	c.Trends.Usable = 4
+	c.Trends.Recut = trend.Recut{At: c.Now - recutWithin}
+	plan := firstSteps(c, 2*time.Minute)
+	if len(recutSteps(plan)) == 0 || !plan.Trends.Recut.IsCorrection {
+		t.Errorf("planned %q, with %+v\n%s", script(plan), plan.Trends.Recut, refusals(plan))
 	}
 }
 
@@ -195,6 +212,8 @@ func TestImpossibleRecutDelaysNoHandover(t *testing.T) {
 	c.Nodes = append(c.Nodes, parseNodes(t, "j")...)
 	c.Nodes[9].Labels = map[string]string{ids.LearnerLabel: "true"}
 	c.HotSince = map[ids.NodeID]time.Duration{}
+	c.Trends = trend.Resume(nil)
+	c.Trends.Usable = 6
 	c.Settings.OnDemand = true
 	c.Settings.Paused = map[string]bool{Replicas: true, Hot: true}
 	if plan := firstSteps(c, 10*time.Minute); script(plan) != "1 lead i" {

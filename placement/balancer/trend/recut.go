@@ -9,8 +9,9 @@ import (
 
 // Recut is the planner's last decision to replace the boundaries between some busy ranges.
 type Recut struct {
-	// At is the time of the decision. The next one waits for Backoff, unless the number of nodes changes.
-	At, Backoff time.Duration
+	At time.Duration
+	// IsCorrection is set for the second and last recut after a change in the number of nodes.
+	IsCorrection bool
 	// Keys are the new boundaries within Span, in order. They are nil once the recut is complete or was given up.
 	Span ids.Span
 	Keys [][]byte
