@@ -23,6 +23,7 @@ var soloEpisodes = map[string]func(*swarm){
 	"storm":        func(s *swarm) { s.use("watchers", "compaction") },
 	"on-demand":    prepareOnDemand,
 	"small-node":   prepareSmallNode,
+	"recut":        prepareRecut,
 	"tight-ranges": prepareTightRanges,
 
 	"busy-sequencer":    prepareBusySequencer,

@@ -119,6 +119,9 @@ func (s *swarm) setThresholds() (lowered []string) {
 		threshold.Set("agent.sampleSeconds", 1)
 	}
 	s.setBalanceThresholds()
+	if s.on["recut"] {
+		setRecutThresholds()
+	}
 	if s.on["tight-disks"] {
 		threshold.Set("snapshot.smallBytes", tightSnapshotBytes)
 	}
@@ -159,6 +162,9 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 	}
 	if r.on["busy-sequencer"] {
 		modelSequencerCPUs(i, cfg, &r.busy)
+	}
+	if r.on["recut"] {
+		modelLeaderCPUs(i, cfg, &r.busy)
 	}
 	if r.on["tight-disks"] {
 		r.tightenDisk(i, cfg)

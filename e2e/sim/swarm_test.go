@@ -36,6 +36,7 @@ var forFlag = flag.Duration("sim.for", 0, "run fresh seeds of TestSwarm for this
 //longtest:search -sim.seeds=4 -sim.mode=on-demand
 //longtest:search -sim.seeds=4 -sim.mode=small-node
 //longtest:search -sim.seeds=4 -sim.mode=busy-sequencer
+//longtest:search -sim.seeds=4 -sim.mode=recut
 //longtest:search -sim.seeds=4 -sim.mode=tight-ranges
 //longtest:search -sim.seeds=4 -sim.mode=tiny-budgets
 //longtest:search -sim.seeds=4 -sim.mode=head-compaction
