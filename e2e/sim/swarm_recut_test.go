@@ -25,7 +25,7 @@ const recutStepWithin = 2 * time.Minute
 
 // prepareRecut starts with one range, because a recut keeps the boundaries of initial splits.
 func prepareRecut(s *swarm) {
-	s.opt.Nodes, s.opt.Splits, s.opt.Policy = 5, -1, node.LeadersSpread
+	s.opt.Nodes, s.opt.Splits, s.opt.Policy = 4, -1, node.LeadersSpread
 	s.opt.Delay, s.opt.Jitter = s.opt.Delay/5, s.opt.Jitter/5 // slow links would throttle spreadCostlyTxns
 	s.use("recut")
 }
@@ -50,15 +50,17 @@ func modelLeaderCPUs(i int, cfg *node.Config, busy *atomic.Pointer[Cluster]) {
 	}
 }
 
-// interruptRecut spreads an even load over one range fewer than there are nodes. None of them has enough of it to be
-// divided, so only a recut can occupy the last node. A storm meets its splits, moves or merges, or their result.
+// interruptRecut spreads an even load over one range per node, and adds a node. No range has enough of the load to be
+// divided, so only a recut can occupy that node. A storm meets its splits, moves or merges, or their result.
 func (r *swarmRun) interruptRecut() {
 	// Each move for a hot node restarts the recut's wait for a steady load, and the lowered thresholds make them frequent.
 	r.pauseRelief(true)
-	pieces := r.opt.Nodes - 1
+	pieces := r.opt.Nodes
 	for i := 1; i < pieces; i++ {
 		r.splitTemporarily(swarmKey(i * swarmKeys / pieces))
 	}
+	time.Sleep(5 * time.Second) // the planner must have counted the nodes before one joins
+	r.c.Join()
 	for range 4 {
 		r.every(400*time.Millisecond, r.spreadCostlyTxns)
 	}
