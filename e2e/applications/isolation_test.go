@@ -13,9 +13,10 @@ import (
 	"time"
 )
 
-// The empty prefix keeps the lease ranges and the placement group, which both tenants need, off amber's nodes.
+// The empty prefix keeps the lease ranges and the placement group, which both tenants need, off amber's nodes. Amber's
+// lost nodes are not replaced, so its recovery needs the fallback.
 const tenantRules = `rules:
-  - {prefix: /amber/, require: [group=amber]}
+  - {prefix: /amber/, require: [group=amber], fallback: true}
   - {prefix: /blue/, require: [group=blue]}
   - {prefix: "", forbid: [group=amber]}
 `
