@@ -99,6 +99,7 @@ type scaleOptions struct {
 	windows      int
 	clientQuota  float64
 	layoutList   string
+	memoryLimit  string
 	skipSeparate bool
 }
 
@@ -108,6 +109,8 @@ func (o *scaleOptions) register(fs *flag.FlagSet) {
 		"scale, tune: a lower -quota for the rows with etcd's client, which needs much of the machine itself")
 	fs.StringVar(&o.layoutList, "layout", grownLayout, "scale, tune: `layouts` to compare, separated by commas: grown (by placement), "+
 		"spread (each node leads one range) or reserved (each but the sequencer's)")
+	fs.StringVar(&o.memoryLimit, "memory", "768MiB", "scale, tune: --memory-limit of each Pontoon node, so that 27 fit into 24 GiB; "+
+		"empty: each may use most of the machine")
 	fs.BoolVar(&o.skipSeparate, "skip-separate", false, "scale, tune: do not measure separate Pontoon clusters")
 }
 

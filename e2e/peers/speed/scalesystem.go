@@ -114,7 +114,8 @@ func (o *options) startSystem(groups cgroups, s system, history int) *runningSys
 }
 
 func (r *runningSystem) startCluster(groups cgroups, name string, nodes int) *throttled {
-	t := must(r.o.startThrottled(groups, setup{name: name, store: r.store, nodes: nodes, ranges: 1}))
+	s := setup{name: name, store: r.store, nodes: nodes, ranges: 1, memoryLimit: r.o.scale.memoryLimit}
+	t := must(r.o.startThrottled(groups, s))
 	r.clusters = append(r.clusters, t)
 	return t
 }

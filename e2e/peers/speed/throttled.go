@@ -33,6 +33,7 @@ type setup struct {
 	name          string // differs between the clusters that run at the same time
 	store         string
 	nodes, ranges int
+	memoryLimit   string // of each Pontoon node; "": its default
 }
 
 // job is what the callers of a workload do on one cluster.
@@ -76,6 +77,9 @@ func (o *options) startThrottled(groups cgroups, s setup) (*throttled, error) {
 	}
 	if s.store != "etcd" {
 		flags = append(flags, "--log-level", "info") // the default
+	}
+	if s.store != "etcd" && s.memoryLimit != "" {
+		flags = append(flags, "--memory-limit", s.memoryLimit)
 	}
 	c, err := o.launch(fileName(s.name), s.store, s.nodes, flags)
 	if err != nil {
