@@ -126,7 +126,8 @@ func parseFlags(m mode, args []string) (*options, error) {
 
 // modeDefaults has the flags whose default depends on the mode.
 var modeDefaults = map[string]string{
-	"scale": "nodes=3,6,9 replicas=3 callers=14,167,500 keys=10000 value=256 time=30s warm=3s rest=40s wait=4m only=" + defaultScaleRows,
+	// The balancer acts only on lasting load, so its last steps can be most of a minute apart.
+	"scale": "nodes=3,6,9 replicas=3 callers=14,167,500 keys=10000 value=256 time=30s warm=3s rest=90s wait=8m only=" + defaultScaleRows,
 	"tune": "nodes=9 replicas=3 callers=500 keys=10000 value=256 time=4s warm=2s rest=5s only=put,get " +
 		"layout=spread windows=2 skip-etcd=true",
 	"throughput": "quota=0 callers=1000 only=put,hot time=3s wait=0",
