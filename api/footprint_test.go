@@ -84,6 +84,7 @@ func TestConnectionLimit(t *testing.T) {
 		if resp, err := probe.Get("http://node/livez"); err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusOK {
 			n.t.Errorf("a probe: %v, %v", resp, err)
 		}
+		defer probe.CloseIdleConnections()
 		if _, err := pb.NewKVClient(c).Range(n.t.Context(), get("a")); err != nil {
 			n.t.Errorf("a request over the first connection: %v", err)
 		}

@@ -44,7 +44,7 @@ jobs:
     needs: [ci, repeatable]
     runs-on: ubuntu-24.04
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
     permissions:
       contents: write
       packages: write

@@ -24,7 +24,7 @@ jobs:
     timeout-minutes: 360
     # The stages install their tools (see .ci/tools), and some tests create network and mount namespaces.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --init --privileged
     env:
       STAGE: ${{ inputs.stage }}

@@ -1,7 +1,7 @@
 # docker build -t pontoon -f deploy/image/Dockerfile .
 # With --platform linux/amd64,linux/arm64 it cross-compiles, and needs no emulator.
 
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 ARG TARGETARCH
 COPY . /src
 RUN /src/deploy/image/build /out $TARGETARCH

@@ -10,7 +10,7 @@ func TestErrorsNameTheCause(t *testing.T) {
 	const nodes = "nodes:\n- count: 4\n"
 	for text, want := range map[string]string{
 		nodes + "ranges:\n  count: 20\n  size: 3 apples\n": `invalid amount "3 apples"`,
-		nodes + "- count: many\n":                          "nodes.count of type int",
+		nodes + "- count: many\n":                          "nodes.1.count of type int",
 		nodes + "events:\n- {at: 1m}\n- {at: soon}\n":      `invalid duration "soon"`,
 		nodes + "  colour: red\n":                          `unknown field "colour"`,
 		nodes + "rules: [{replicas: x}]\n":                 "invalid scenario: line 3: invalid replicas",
