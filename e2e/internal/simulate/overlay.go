@@ -61,9 +61,9 @@ var edits = []struct {
 	{"math/rand/v2/rand.go", 1, "runtime_rand runtime.rand", "runtime_rand runtime.replayRand"},
 
 	// Map order. The portable hash function does not depend on the CPU's features.
-	{"runtime/alg.go", 1, "func alginit() {", "§ var s replayStream; for i := range hashkey { hashkey[i] = uintptr(s.next()) }; return"},
+	{"internal/runtime/maps/runtime_alg.go", 1, "func AlgInit() {", "§ hashkey = replayHashKey; return"},
 	{"internal/runtime/maps/table.go", 2, "Offset = rand()", "Offset = replayOffset(typ, m)"},
-	{"internal/runtime/maps/*.go", 20, "makeProbeSeq(h1(hash)", "makeProbeSeq(replayH1(typ, hash)"},
+	{"internal/runtime/maps/*.go", 21, "makeProbeSeq(h1(hash)", "makeProbeSeq(replayH1(typ, hash)"},
 
 	// A select starts its timers in the order of their channels' addresses. Use the order of creation instead.
 	{"runtime/chan.go", 1, "bubble   *synctestBubble", "§; serial uintptr"},

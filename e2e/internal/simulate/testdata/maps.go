@@ -9,6 +9,9 @@ var (
 	Unordered uint64 // iterations whose order may depend on addresses
 )
 
+// replayHashKey replaces the random key of the hash function. Any well-mixed bits will do.
+var replayHashKey = [4]uintptr{0xe220a8397b1dcdaf, 0x6e789e6aa1b965f4, 0x6c45d188009454f, 0xf88bb8a8724c81ec}
+
 func hashesAddress(key *abi.Type) bool {
 	if !key.Pointers() {
 		return false
