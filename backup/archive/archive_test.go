@@ -133,11 +133,12 @@ func TestManyBackups(t *testing.T) {
 // TestEncrypted: the cluster writes pieces that only the owner of the identity reads.
 func TestEncrypted(t *testing.T) {
 	w, a, o := quiet(t)
+	//lint:ignore SA1019 Classic keys are still supported. The other tests use post-quantum keys.
 	id, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := age.GenerateX25519Identity()
+	other, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}

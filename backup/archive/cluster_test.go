@@ -71,7 +71,7 @@ func quotaAt(n int) map[string][]byte {
 	return map[string][]byte{"quota/prefix/secret-tenant": fmt.Append(nil, n)}
 }
 
-func (c *cluster) options(keys ...*age.X25519Identity) Options {
+func (c *cluster) options(keys ...*age.HybridIdentity) Options {
 	o := withDefaults(Options{
 		Cluster: c, Nodes: c, ClusterID: 1, Witness: c, Auth: c.users, Logger: zap.NewNop(),
 		Leases:   func(context.Context) ([]Lease, error) { return nil, nil },

@@ -32,8 +32,8 @@ const casesPerSpecimen = 50
 // specimen is an intact archive, with the truth about each of its backups.
 type specimen struct {
 	*cluster
-	identity *age.X25519Identity
-	keys     []*age.X25519Identity // empty: it is not encrypted
+	identity *age.HybridIdentity
+	keys     []*age.HybridIdentity // empty: it is not encrypted
 	files    files
 	backups  []specimenBackup
 	moments  []Moment // all that were recorded, oldest first

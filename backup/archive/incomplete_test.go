@@ -54,13 +54,13 @@ func (c *outage) Resolved(ctx context.Context, d *ids.Descriptor, _ ids.Revision
 	return 1, nil
 }
 
-func (c *outage) options(keys ...*age.X25519Identity) Options {
+func (c *outage) options(keys ...*age.HybridIdentity) Options {
 	o := c.cluster.options(keys...)
 	o.Cluster, o.Nodes = c, c
 	return o
 }
 
-func (c *outage) saveRest(t *testing.T, keys ...*age.X25519Identity) *Manifest {
+func (c *outage) saveRest(t *testing.T, keys ...*age.HybridIdentity) *Manifest {
 	t.Helper()
 	m, err := c.a.RunIncomplete(t.Context(), c.options(keys...))
 	if m == nil {

@@ -28,7 +28,7 @@ var sequencesFlag = flag.Int("archive.sequences", 25, "how many sequences TestLi
 //longtest:search -archive.sequences=50
 func TestLifecycle(t *testing.T) {
 	first := firstSeed(t)
-	keys := []*age.X25519Identity{newIdentity(t), newIdentity(t)}
+	keys := []*age.HybridIdentity{newIdentity(t), newIdentity(t)}
 	count := map[string]int{}
 	sequences := longtest.Pick(5, *sequencesFlag)
 	for i := 0; i < sequences && !t.Failed(); i++ {
@@ -48,12 +48,12 @@ type lifecycle struct {
 	ctx      context.Context
 	dice     *rand.Rand
 	store    *memory
-	keys     []*age.X25519Identity
+	keys     []*age.HybridIdentity
 	reader   *Archive // has all keys
 	count    map[string]int
 	steps    []string
 
-	recipients []*age.X25519Identity
+	recipients []*age.HybridIdentity
 	plaintext  bool
 	keep       time.Duration
 
@@ -68,7 +68,7 @@ type era struct {
 	*cluster
 }
 
-func newLifecycle(ctx context.Context, seed uint64, keys []*age.X25519Identity, count map[string]int) *lifecycle {
+func newLifecycle(ctx context.Context, seed uint64, keys []*age.HybridIdentity, count map[string]int) *lifecycle {
 	s := newMemory(rand.New(rand.NewPCG(seed, 1)))
 	s.faults = false
 	l := &lifecycle{

@@ -188,6 +188,7 @@ func ParseRecipients(keys []string) ([]age.Recipient, error) {
 	if len(keys) == 0 {
 		return nil, nil
 	}
+	//lint:ignore SA1019 The replacement rejects classic keys, which would stop the backup schedules that use them.
 	out, err := age.ParseRecipients(strings.NewReader(strings.Join(keys, "\n")))
 	if err != nil {
 		return nil, fmt.Errorf("invalid recipient: expected an age public key, as printed by age-keygen: %w", err)

@@ -40,10 +40,10 @@ type leasing struct {
 	oldWriters bool
 	// listing is called before each listing of the leases, and may be nil.
 	listing func()
-	keys    []*age.X25519Identity
+	keys    []*age.HybridIdentity
 }
 
-func newLeasing(seed uint64, keys ...*age.X25519Identity) *leasing {
+func newLeasing(seed uint64, keys ...*age.HybridIdentity) *leasing {
 	var identities []age.Identity
 	for _, k := range keys {
 		identities = append(identities, k)
@@ -372,7 +372,7 @@ func TestSharesAddUp(t *testing.T) {
 func randomChain(t *testing.T, seed uint64, rng *rand.Rand, keys int) (c *leasing, last *Manifest) {
 	c = newLeasing(seed)
 	if rng.IntN(3) == 0 {
-		key, err := age.GenerateX25519Identity()
+		key, err := age.GenerateHybridIdentity()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -75,7 +75,7 @@ func TestUsers(t *testing.T) {
 // TestEncryptedUsers looks for the hash of a password in all files.
 func TestEncryptedUsers(t *testing.T) {
 	w, a, o := quiet(t)
-	id, err := age.GenerateX25519Identity()
+	id, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,9 +18,9 @@ type readOnly struct{ store.Store }
 
 func (readOnly) Put(context.Context, string, io.Reader) error { return errStore }
 
-func newIdentity(t testing.TB) *age.X25519Identity {
+func newIdentity(t testing.TB) *age.HybridIdentity {
 	t.Helper()
-	id, err := age.GenerateX25519Identity()
+	id, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,11 +41,12 @@ func TestWriteFailsAtFirstByte(t *testing.T) {
 }
 
 func TestMixedRecipientsAreRejected(t *testing.T) {
-	pq, err := age.GenerateHybridIdentity()
+	//lint:ignore SA1019 Classic keys are still supported.
+	classic, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
 	}
-	keys := []string{newIdentity(t).Recipient().String(), pq.Recipient().String()}
+	keys := []string{classic.Recipient().String(), newIdentity(t).Recipient().String()}
 	if _, err := ParseRecipients(keys); err == nil {
 		t.Error("a classic and a post-quantum key were accepted together")
 	}

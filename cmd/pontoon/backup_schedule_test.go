@@ -66,6 +66,7 @@ func TestBackupOperations(t *testing.T) {
 }
 
 func (r *backupRun) editSchedule(place string) {
+	//lint:ignore SA1019 Classic keys are still supported.
 	classic, _ := age.GenerateX25519Identity()
 	hybrid, _ := age.GenerateHybridIdentity()
 	recipient := "--recipient=" + classic.Recipient().String()

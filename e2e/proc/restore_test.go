@@ -87,7 +87,7 @@ func backUpSource(
 	for i := 1; i < restoreRanges; i++ {
 		splits = append(splits, key(i*keys/restoreRanges))
 	}
-	secret, err := age.GenerateX25519Identity()
+	secret, err := age.GenerateHybridIdentity()
 	must(err)
 	must(os.WriteFile(identity, []byte(secret.String()), 0o600))
 	must(os.Mkdir(location, 0o700))

@@ -230,7 +230,7 @@ func TestPruneUsesCurrentRetention(t *testing.T) {
 
 // TestAliases has the settings that an earlier release leaves for three spellings of a location.
 func TestAliases(t *testing.T) {
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}

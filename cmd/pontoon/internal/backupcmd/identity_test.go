@@ -10,7 +10,7 @@ import (
 )
 
 func TestIdentityFileAsEditorsSaveIt(t *testing.T) {
-	id, err := age.GenerateX25519Identity()
+	id, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}
