@@ -1,6 +1,7 @@
 package main
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -42,6 +43,7 @@ func TestChangesTakeYes(t *testing.T) {
 
 // TestNumericFlags: every size takes Kubernetes' units, and every count is decimal.
 func TestNumericFlags(t *testing.T) {
+	saysWhatIsValid := regexp.MustCompile(`expected|must be .* integer`)
 	for _, c := range leafCommands(newRootCommand()) {
 		c.Flags().VisitAll(func(f *pflag.Flag) {
 			text, want, integer := "010", "10", strings.Contains(f.Value.Type(), "int")
@@ -56,7 +58,7 @@ func TestNumericFlags(t *testing.T) {
 			if err := f.Value.Set(text); err != nil || f.Value.String() != want {
 				t.Errorf("%s --%s=%s: got %s, %v; want %s", c.CommandPath(), f.Name, text, f.Value, err, want)
 			}
-			if err := f.Value.Set("1,000"); err == nil || !strings.Contains(err.Error(), "expected") {
+			if err := f.Value.Set("1,000"); err == nil || !saysWhatIsValid.MatchString(err.Error()) {
 				t.Errorf("%s --%s=1,000: %v", c.CommandPath(), f.Name, err)
 			}
 		})

@@ -34,8 +34,11 @@ func AcceptUnits(fs *pflag.FlagSet, name string) {
 }
 
 func (v unitValue) Set(s string) error {
-	if _, err := strconv.ParseInt(s, 0, 64); !errors.Is(err, strconv.ErrSyntax) {
+	switch _, err := strconv.ParseInt(s, 0, 64); {
+	case err == nil:
 		return v.Value.Set(s)
+	case errors.Is(err, strconv.ErrRange):
+		return fmt.Errorf("%s is out of range", s)
 	}
 	n, err := ParseSize(s)
 	if err != nil {
@@ -70,13 +73,16 @@ func useDecimalFlags(cmd *cobra.Command) {
 type decimalValue struct{ pflag.Value }
 
 func (v decimalValue) Set(s string) error {
-	switch err := v.Value.Set(leadingZeros.ReplaceAllString(s, "$1$2")); {
-	case err == nil:
+	s = leadingZeros.ReplaceAllString(s, "$1$2")
+	if v.Value.Set(s) == nil {
 		return nil
-	case errors.Is(err, strconv.ErrRange):
-		return errors.New("the number is out of range")
+	}
+	// pflag's error is the same for a malformed number and for one that does not fit.
+	switch _, err := strconv.ParseInt(s, 0, 64); {
+	case errors.Is(err, strconv.ErrSyntax):
+		return errors.New("expected a whole number without separators or a unit, such as 1000")
 	case strings.HasPrefix(s, "-") && strings.HasPrefix(v.Type(), "uint"):
 		return errors.New("the number must not be negative")
 	}
-	return errors.New("expected a whole number without separators or a unit, such as 1000")
+	return errors.New("the number is out of range")
 }

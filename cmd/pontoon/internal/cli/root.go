@@ -31,7 +31,11 @@ replicated by its own Raft group. etcd clients (etcdctl, clientv3, kube-apiserve
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
-	root.SetHelpFunc(term.HelpOnTerminal(root.HelpFunc()))
+	printHelp := term.HelpOnTerminal(root.HelpFunc())
+	root.SetHelpFunc(func(c *cobra.Command, args []string) {
+		useSwitches(c)
+		printHelp(c, args)
+	})
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return flagError(c, err) })
 	root.AddCommand(commands...)
 	groupCommands(root)

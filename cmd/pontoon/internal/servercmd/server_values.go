@@ -1,9 +1,7 @@
 package servercmd
 
 import (
-	"errors"
 	"fmt"
-	"strconv"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/spf13/pflag"
@@ -19,21 +17,7 @@ type tidyValue struct {
 
 func (v *tidyValue) Set(s string) error {
 	v.given, v.taken = s, cli.Tidy(s)
-	return clearError(v.taken, v.Value.Set(v.taken))
-}
-
-// clearError returns the error of a setting without the names of Go's functions.
-func clearError(s string, err error) error {
-	bad := new(strconv.NumError)
-	switch {
-	case !errors.As(err, &bad):
-		return err
-	case bad.Func == "ParseBool":
-		return fmt.Errorf("expected true or false, got %q", s)
-	case errors.Is(err, strconv.ErrRange):
-		return fmt.Errorf("%s is out of range", s)
-	}
-	return fmt.Errorf("expected a number without a unit or sign, got %q", s)
+	return v.Value.Set(v.taken)
 }
 
 // tidied returns a warning for each setting that was not taken literally.
