@@ -88,7 +88,7 @@ const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 /** A key as text. A backslash is two, so that keyBytes gives the same key again. */
 export function keyText(key: Bytes): string {
   let out = ''
-  for (let i = 0; i < key.length; ) {
+  for (let i = 0; i < key.length;) {
     const n = characterAt(key, i)
     if (n === 0) {
       out += `\\x${hex(key[i] as number, 2)}`

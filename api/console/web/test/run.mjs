@@ -14,7 +14,7 @@ await build({
   bundle: true,
   format: 'esm',
   platform: 'node',
-  target: 'node20',
+  target: 'node26',
   sourcemap: 'inline',
 })
 run({ files: [outfile] })
