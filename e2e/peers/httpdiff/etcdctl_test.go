@@ -15,7 +15,7 @@ import (
 )
 
 // optionLine is a flag in the output of `etcdctl options`: its name, its type, and its default.
-var optionLine = regexp.MustCompile(`(?m)^ +(?:-\w, )?--([a-z-]+)(?: (\w+))? {2,}.*?(?:\(default [["]?([^])"]*)[]"]?\))?$`)
+var optionLine = regexp.MustCompile(`(?m)^ +(?:-\w, )?--([a-z-]+)(?: (\w+)|\[=true\|false])? {2,}.*?(?:\(default [["]?([^])"]*)[]"]?\))?$`)
 
 // TestEtcdctlFlags: cmd/pontoon has a list of etcdctl's global flags with their defaults, and tests that its
 // commands take them. This is the list of the etcdctl whose release is tested here.
