@@ -13,7 +13,7 @@ type switchValue struct{ pflag.Value }
 // because cobra adds --help late.
 func useSwitches(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		if _, unwrapped := f.Value.(interface{ IsBoolFlag() bool }); unwrapped {
+		if f.Value.Type() == "bool" {
 			f.Value = switchValue{f.Value}
 		}
 	})
