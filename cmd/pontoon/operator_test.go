@@ -126,7 +126,8 @@ func (h tenantHost) plantSecrets() {
 	h.create("red")
 	for _, command := range []string{
 		"tenant set blue --keys 1000", "tenant delete red --yes", "backup create $DIR",
-		"cluster settings custom=" + plantedValue + " --yes", "balance pause replicas leaders hot --yes",
+		"cluster settings custom=" + plantedValue + " --yes",
+		"balance pause replicas leaders hot spread --yes", // or the operator's node label would move the planted key's range
 	} {
 		h.run(0, command, "")
 	}
