@@ -325,24 +325,63 @@ func TestLogThatCannotFit(t *testing.T) {
 	}
 }
 
-// TestPlacementReplicaThatCannotFit: the placement group has its own engine, and its refusals count too.
+// newLaggingPlacementReplica returns a cluster whose third node has no space to catch up on the placement group.
+func newLaggingPlacementReplica(t *testing.T) *tightCluster {
+	opt := Options{Nodes: 3, Configure: oneRange, CheckRaft: true}
+	c := newTightCluster(t, opt, diskOfMiB(1000), diskOfMiB(1000), diskOfMiB(50))
+	c.write(1, 1)
+	c.Kill(3)
+	time.Sleep(5 * time.Second)
+	for i := range 200 {
+		role := &pb.AuthRoleAddRequest{Name: fmt.Sprintf("%01000d", i)}
+		c.must(errorOf(c.member().Process().Auth().RoleAdd(t.Context(), role)))
+	}
+	c.leaveFree(3, 0.002)
+	c.Restart(3)
+	if p := c.awaitProblem(problem.KindNoSpace); !slices.Contains(p.Ranges, uint64(ids.PlacementRange)) {
+		t.Errorf("status names the ranges %v", p.Ranges)
+	}
+	return c
+}
+
+// placementReplica returns a node's replica of the placement group, or 0 if it has none.
+func (c *tightCluster) placementReplica(n *Node) ids.ReplicaID {
+	ranges := c.raft.ranges()
+	i := slices.IndexFunc(ranges, func(d *ids.Descriptor) bool { return d.ID == ids.PlacementRange })
+	replica, _ := ranges[i].On(n.id)
+	return replica.Replica
+}
+
+// TestPlacementReplicaThatCannotFit: the placement group has its own engine, and its refusals count too. The replica stays.
 func TestPlacementReplicaThatCannotFit(t *testing.T) {
 	scaleEngines(t)
 	bubble(t, func(t *testing.T) {
-		c := newTightCluster(t, Options{Nodes: 3, Configure: oneRange}, diskOfMiB(1000), diskOfMiB(1000), diskOfMiB(50))
-		c.write(1, 1)
-		c.Kill(3)
-		time.Sleep(5 * time.Second)
-		for i := range 200 {
-			role := &pb.AuthRoleAddRequest{Name: fmt.Sprintf("%01000d", i)}
-			c.must(errorOf(c.member().Process().Auth().RoleAdd(t.Context(), role)))
-		}
-		c.leaveFree(3, 0.002)
-		c.Restart(3)
-		if p := c.awaitProblem(problem.KindNoSpace); !slices.Contains(p.Ranges, uint64(ids.PlacementRange)) {
-			t.Errorf("status names the ranges %v", p.Ranges)
-		}
+		c := newLaggingPlacementReplica(t)
+		waiting := c.placementReplica(c.Node(3))
 		c.checkFailedForDrain(3)
+
+		c.disks[2].foreign.Store(0)
+		c.awaitRest()
+		if now := c.placementReplica(c.Node(3)); now != waiting {
+			t.Errorf("replica %d was replaced by %d", waiting, now)
+		}
+	})
+}
+
+// TestPlacementReplicaStopsWithoutSpace: a replica that stops while it waits for space is removed, since it cannot catch up.
+func TestPlacementReplicaStopsWithoutSpace(t *testing.T) {
+	scaleEngines(t)
+	bubble(t, func(t *testing.T) {
+		c := newLaggingPlacementReplica(t)
+		n := c.Node(3)
+		stopped := c.placementReplica(n)
+		n.points.stop.Store(&replicaStop{replicaKey{ids.PlacementRange, stopped}, n, n.process()})
+		c.Eventually(replacedWithin, "the stopped replica is removed", func() error {
+			if c.placementReplica(n) == stopped {
+				return errors.New("it is still a member")
+			}
+			return nil
+		})
 
 		c.disks[2].foreign.Store(0)
 		c.awaitRest()

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/agent/reconcile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -28,21 +29,20 @@ func failedReplicas(n *Node) []*pontoonpb.FailedReplica {
 	if n.data.Err() != nil || n.placementEngine.Err() != nil {
 		return nil
 	}
-	// Placement removes a replica whose refusal has lasted like a stopped one, and only while the other voters are a quorum.
-	for _, r := range n.groups.Refusals() {
-		if g := n.groups.Group(r.Range); g == nil || !g.Status().Stopped {
+	for _, host := range []*multiraft.Host{n.groups, n.placementGroups} {
+		for _, r := range host.Refusals() {
+			// A stopped replica is listed already. Its refusal never ends, and must not hide that it has to be replaced.
+			if g := host.Group(r.Range); g != nil && g.Status().Stopped {
+				continue
+			}
+			// Placement removes a replica whose refusal has lasted like a stopped one, and only while the other voters are a
+			// quorum. A replica of the placement group only waits for space, because removing it would free almost none.
+			remove := r.Lasting() && r.Range != ids.PlacementRange
 			failed = append(failed, &pontoonpb.FailedReplica{
 				RangeId: uint64(r.Range), Replica: uint64(r.Replica),
-				Stopped: r.Lasting(), SinceMs: r.For.Milliseconds(), LacksBytes: uint64(r.LacksBytes),
+				Stopped: remove, SinceMs: r.For.Milliseconds(), LacksBytes: uint64(r.LacksBytes),
 			})
 		}
-	}
-	// A replica of the placement group only waits for space, because removing it would free almost none.
-	for _, r := range n.placementGroups.Refusals() {
-		failed = append(failed, &pontoonpb.FailedReplica{
-			RangeId: uint64(r.Range), Replica: uint64(r.Replica),
-			SinceMs: r.For.Milliseconds(), LacksBytes: uint64(r.LacksBytes),
-		})
 	}
 	return failed
 }
