@@ -65,6 +65,8 @@ func TestClients(t *testing.T) {
 		c.ListenClientURLs[0].Scheme = "https"
 		c.ClientTLS.CertFile, c.ClientTLS.KeyFile = ca, ca
 	}).ClientAddr()
+	// grpc-js sends the host as the TLS server name, and Node.js rejects an IP address there.
+	secure = strings.Replace(secure, "127.0.0.1", "localhost", 1)
 	for name, c := range clients {
 		t.Run(name, func(t *testing.T) {
 			needClient(t, c[0]...)
@@ -106,7 +108,7 @@ func certify(t *testing.T, file string) {
 	c := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "node"}, // Java wants a name
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
+		DNSNames: []string{"localhost"}, IsCA: true, BasicConstraintsValid: true,
 		KeyUsage:    x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
