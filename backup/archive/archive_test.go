@@ -138,10 +138,7 @@ func TestEncrypted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := age.GenerateHybridIdentity()
-	if err != nil {
-		t.Fatal(err)
-	}
+	other := newIdentity(t)
 	o.Recipients = []string{id.Recipient().String()}
 	w.put("a", "secret", 0)
 	save(t, a, o)

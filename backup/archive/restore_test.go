@@ -372,11 +372,7 @@ func TestSharesAddUp(t *testing.T) {
 func randomChain(t *testing.T, seed uint64, rng *rand.Rand, keys int) (c *leasing, last *Manifest) {
 	c = newLeasing(seed)
 	if rng.IntN(3) == 0 {
-		key, err := age.GenerateHybridIdentity()
-		if err != nil {
-			t.Fatal(err)
-		}
-		c = newLeasing(seed, key)
+		c = newLeasing(seed, newIdentity(t))
 	}
 	c.listing = func() { c.churn(rng.IntN(8), keys) }
 	c.put(0, 10, 0)

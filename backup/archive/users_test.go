@@ -10,7 +10,6 @@ import (
 	"slices"
 	"testing"
 
-	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
@@ -75,10 +74,7 @@ func TestUsers(t *testing.T) {
 // TestEncryptedUsers looks for the hash of a password in all files.
 func TestEncryptedUsers(t *testing.T) {
 	w, a, o := quiet(t)
-	id, err := age.GenerateHybridIdentity()
-	if err != nil {
-		t.Fatal(err)
-	}
+	id := newIdentity(t)
 	w.put("a", "1", 0)
 	w.auth = 5
 	o.Auth = w.users
