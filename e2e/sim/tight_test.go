@@ -359,6 +359,7 @@ func TestPlacementReplicaThatCannotFit(t *testing.T) {
 		c := newLaggingPlacementReplica(t)
 		waiting := c.placementReplica(c.Node(3))
 		c.checkFailedForDrain(3)
+		time.Sleep(90 * time.Second) // a replica of any other range is given up after a minute
 
 		c.disks[2].foreign.Store(0)
 		c.awaitRest()
