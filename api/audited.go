@@ -15,19 +15,29 @@ import (
 // etcd responds in the same way.
 var errAuditSealed = rpctypes.ErrGRPCStopped
 
-// auditedClient is what the audit log needs to know of a client before its call, because the call may delete the user,
-// revoke its role or turn auth off.
+// auditedClient is the client of a call as the guard permitted it. The node's copy of the users cannot tell that before
+// the call, when it may be stale, nor after it, because the call may delete the user, revoke its role or turn auth off.
 type auditedClient struct {
 	user       string
 	privileged bool
 }
 
-func (svc *Services) auditedClient(ctx context.Context, method string) auditedClient {
-	return auditedClient{user: svc.guard.User(ctx), privileged: audit.IsAdministrative(method) && svc.guard.IsPrivileged(ctx)}
+// auditedClient describes the client of a call. ctx is the context that the guard gave to the service.
+func (svc *Services) auditedClient(ctx context.Context) auditedClient {
+	user, privileged := svc.guard.Describe(ctx)
+	return auditedClient{user: user, privileged: privileged}
 }
 
-// record writes a call into the audit log. before is zero if the client was not looked up before the call.
-func (svc *Services) record(ctx context.Context, method string, before auditedClient, req, resp any, err error) {
+// notingClient returns a handler that stores the client in by, and then calls handle.
+func (svc *Services) notingClient(by *auditedClient, handle grpc.UnaryHandler) grpc.UnaryHandler {
+	return func(ctx context.Context, req any) (any, error) {
+		*by = svc.auditedClient(ctx)
+		return handle(ctx, req)
+	}
+}
+
+// record writes a call into the audit log. by is zero if the call was not permitted, or its client was not noted.
+func (svc *Services) record(ctx context.Context, method string, by auditedClient, req, resp any, err error) {
 	if guard.FromRecipe(ctx) {
 		return // the client's own call is recorded, and not what a lock or an election does for it
 	}
@@ -36,14 +46,10 @@ func (svc *Services) record(ctx context.Context, method string, before auditedCl
 		return
 	}
 	call.Address = guard.Address(ctx)
-	call.User = before.user
-	call.Privileged = before.privileged
-	// The node may have learned of the user or its role only during the call.
+	call.User = by.user
+	call.Privileged = by.privileged
 	if call.User == "" {
 		call.User = svc.guard.User(ctx)
-	}
-	if !call.Privileged && audit.IsAdministrative(method) {
-		call.Privileged = svc.guard.IsPrivileged(ctx)
 	}
 	if c := guard.Certificate(ctx); c != nil {
 		call.Certificate, call.Serial = svc.cfg.CertIdentity.UserOf(c), c.SerialNumber.Text(16)
@@ -120,8 +126,8 @@ func (s *recorded) recordRead() error {
 }
 
 // end records the stream's outcome. A read that has responded has its record already, unless it lost its permission.
-func (s *recorded) end(before auditedClient, err error) {
+func (s *recorded) end(by auditedClient, err error) {
 	if s.audited || !s.responded || audit.IsRefusal(err) {
-		s.svc.record(s.Context(), s.method, before, s.prefix.ForAudit(s.req), s.resp, err)
+		s.svc.record(s.Context(), s.method, by, s.prefix.ForAudit(s.req), s.resp, err)
 	}
 }

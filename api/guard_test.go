@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/api/guard"
 	"github.com/pontoon-kv/pontoon/api/guard/guardtest"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
@@ -37,6 +38,8 @@ type guarded struct {
 	users *guardtest.Cluster
 	store *guardtest.Node
 	conn  *grpc.ClientConn
+
+	auditFS vfs.FS // has the directory "audit"
 }
 
 // noEvents is a source for watches that are refused.
@@ -60,7 +63,7 @@ func (s noEvents) Confirm(ctx context.Context) (current, floor ids.Revision, err
 // runGuarded starts a server. Auth is off.
 func runGuarded(t *testing.T, change func(*Config, *ServerConfig)) *guarded {
 	t.Helper()
-	g := &guarded{users: guardtest.New(t)}
+	g := &guarded{users: guardtest.New(t), auditFS: vfs.NewMem()}
 	g.store = g.users.Node()
 	var hub *watch.Hub
 	g.running = runWith(t, func(n *fakeNode, server *ServerConfig) {
@@ -79,7 +82,7 @@ func runGuarded(t *testing.T, change func(*Config, *ServerConfig)) *guarded {
 			t.Fatal(err)
 		}
 		n.deps.Watch = hub
-		n.deps.Audit = newAuditLog(t)
+		n.deps.Audit = newAuditLogOn(t, g.auditFS)
 		n.deps.Auth = &Auth{Store: g.store, Tokens: guardtest.Tokens(t), Passwords: guardtest.Passwords()}
 		cfg := Config{}
 		if change != nil {

@@ -93,13 +93,13 @@ func (in *interceptor) serve(
 	if err != nil {
 		return nil, err
 	}
-	var before auditedClient
+	var by auditedClient
 	if m.audited || in.svc.audit.WantsRead(t.prefix.ForAudit(t.full)) {
 		if !in.svc.audit.Enter() {
 			return nil, errAuditSealed
 		}
 		defer in.svc.audit.Leave()
-		before = in.svc.auditedClient(ctx, method)
+		handler = in.svc.notingClient(&by, handler)
 	}
 	m.started.Inc()
 	defer func() {
@@ -110,7 +110,7 @@ func (in *interceptor) serve(
 			in.metrics.failed.Inc()
 		}
 		in.attribute(ctx, t.full, resp, err)
-		in.svc.record(ctx, method, before, t.prefix.ForAudit(t.full), t.prefix.ForAudit(resp), err)
+		in.svc.record(ctx, method, by, t.prefix.ForAudit(t.full), t.prefix.ForAudit(resp), err)
 	}()
 	client, err := in.check(ctx, method)
 	if err != nil {
@@ -130,13 +130,12 @@ func (in *interceptor) stream(
 	if err != nil {
 		return err
 	}
-	var before auditedClient
+	var by auditedClient
 	if m.audited {
 		if !in.svc.audit.Enter() {
 			return errAuditSealed
 		}
 		defer in.svc.audit.Leave()
-		before = in.svc.auditedClient(ss.Context(), info.FullMethod)
 	}
 	m.started.Inc()
 	begun, prefix := time.Now(), in.svc.guard.Namespace(ss.Context())
@@ -151,7 +150,7 @@ func (in *interceptor) stream(
 		}
 		in.count(m, begun, err)
 		in.attribute(ss.Context(), kept.req, nil, err)
-		kept.end(before, err)
+		kept.end(by, err)
 	}()
 	client, err := in.check(ss.Context(), info.FullMethod)
 	if client != nil { // etcd also counts the streams that it rejects for lack of a leader
@@ -166,7 +165,11 @@ func (in *interceptor) stream(
 	handle := func(ss grpc.ServerStream) error {
 		return in.conns.Stream(ss, info.FullMethod, func(ss grpc.ServerStream) error {
 			return in.svc.streamTranslated(ss, info.FullMethod, prefix, func(ss grpc.ServerStream) error {
-				return handler(srv, in.svc.guard.Stream(ss, m.rule, !info.IsClientStream))
+				guarded := in.svc.guard.Stream(ss, m.rule, !info.IsClientStream)
+				if m.audited { // the stream has a pass only once the handler has received a request
+					defer func() { by = in.svc.auditedClient(guarded.Context()) }()
+				}
+				return handler(srv, guarded)
 			})
 		})
 	}

@@ -36,8 +36,10 @@ import (
 )
 
 // newAuditLog returns a log that is in memory, and records everything.
-func newAuditLog(t *testing.T) *audit.Log {
-	l := openAuditLog(audit.Config{Level: audit.Writes, FS: vfs.NewMem(), Dir: "audit", Node: "n1"})
+func newAuditLog(t *testing.T) *audit.Log { return newAuditLogOn(t, vfs.NewMem()) }
+
+func newAuditLogOn(t *testing.T, fs vfs.FS) *audit.Log {
+	l := openAuditLog(audit.Config{Level: audit.Writes, FS: fs, Dir: "audit", Node: "n1"})
 	t.Cleanup(func() { _ = l.Close() })
 	return l
 }

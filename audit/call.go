@@ -149,9 +149,9 @@ func OnlyReads(method string, req any) bool {
 	return LevelOf(method) == Off || inspections[shortName(method)] || onlyReads(req)
 }
 
-// IsAdministrative reports whether a method's records can belong to the second series. Programs repeat compactions and
-// inspections as part of their normal work, and a check makes a call for each range, so these would evict the rest.
-func IsAdministrative(method string) bool {
+// isAdministrativeMethod reports whether a method's records can belong to the second series. Programs repeat compactions
+// and inspections as part of their normal work, and a check makes a call for each range, so these would evict the rest.
+func isAdministrativeMethod(method string) bool {
 	name := shortName(method)
 	isRoutine := name == "KV/Compact" || name == "Admin/RangeCheck" || inspections[name]
 	return LevelOf(name) == Changes && !isRoutine
@@ -161,7 +161,7 @@ func IsAdministrative(method string) bool {
 // could keep a change out of that series by disconnecting early.
 func isAdministrative(c *Call, outcome string) bool {
 	mayHaveEffect := outcome == "" || outcome == Unknown
-	return c.Privileged && mayHaveEffect && IsAdministrative(c.Method)
+	return c.Privileged && mayHaveEffect && isAdministrativeMethod(c.Method)
 }
 
 // onlyReads reports whether a request changes nothing, although others of its method do.

@@ -22,10 +22,30 @@ func CallerOf(ctx context.Context) Caller {
 	if !ok {
 		return Caller{Root: true}
 	}
-	p.mu.Lock()
-	c := client{Identity: p.by, copy: p.at}
-	p.mu.Unlock()
+	c := p.client()
 	return c.caller()
+}
+
+// Describe returns the name of a call's client, and whether it has the root or the operator role, or needs none. If the
+// call has a pass, that decides, because the node's copy of the users may have changed since. It does not block.
+func (g *Guard) Describe(ctx context.Context) (user string, privileged bool) {
+	p, ok := auth.PassOf(ctx).(*pass)
+	if !ok { // no role was checked
+		return g.User(ctx), !g.cfg.Store.Copy().Enabled() || FromOwner(ctx)
+	}
+	c := p.client()
+	if !c.copy.Enabled() {
+		return "", true
+	}
+	isRoot := c.copy.CheckRoot(c.Identity) == nil
+	return c.User, isRoot || c.copy.HasBuiltIn(c.Identity, auth.OperatorRole)
+}
+
+// client returns the client as it was when the request was last permitted.
+func (p *pass) client() client {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return client{Identity: p.by, copy: p.at}
 }
 
 func (c *client) caller() Caller {

@@ -86,17 +86,6 @@ func (g *Guard) CheckUser(ctx context.Context) (string, error) {
 	return id.User, err
 }
 
-// IsPrivileged reports whether a call's client has the root or the operator role, or needs none, as far as this node's copy
-// of the users knows. It does not block.
-func (g *Guard) IsPrivileged(ctx context.Context) bool {
-	c := g.cfg.Store.Copy()
-	if !c.Enabled() || FromOwner(ctx) {
-		return true
-	}
-	id, err := g.identify(ctx, c)
-	return err == nil && (c.CheckRoot(id) == nil || c.HasBuiltIn(id, auth.OperatorRole))
-}
-
 // Certificate returns the verified certificate of a call's client, or nil.
 func Certificate(ctx context.Context) *x509.Certificate {
 	if p, ok := peer.FromContext(ctx); ok {

@@ -1,0 +1,121 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/backup"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
+)
+
+// TestAuditFollowsGuard: alice gets the root role through another node, and at once gives it up through this one. Neither
+// before nor after her call does this node's copy of the users show the role, but the call is still an administrator's.
+func TestAuditFollowsGuard(t *testing.T) {
+	for method, giveUp := range map[string]func(context.Context, pb.AuthClient) error{
+		"Auth/UserRevokeRole": func(ctx context.Context, c pb.AuthClient) error {
+			_, err := c.UserRevokeRole(ctx, &pb.AuthUserRevokeRoleRequest{Name: "alice", Role: "root"})
+			return err
+		},
+		"Auth/UserDelete": func(ctx context.Context, c pb.AuthClient) error {
+			_, err := c.UserDelete(ctx, &pb.AuthUserDeleteRequest{Name: "alice"})
+			return err
+		},
+	} {
+		t.Run(method, func(t *testing.T) {
+			g := runGuarded(t, nil)
+			g.users.User("alice")
+			g.users.Enable()
+			g.store.Follow()
+			users := pb.NewAuthClient(g.conn)
+			login, err := users.Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			alice := metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, login.Token)
+			if err := giveUp(alice, users); !audit.IsRefusal(err) {
+				t.Fatalf("without the role: got %v, want a denial", err)
+			}
+
+			g.users.Must("UserGrantRole", &pb.AuthUserGrantRoleRequest{User: "alice", Role: "root"})
+			if err := giveUp(alice, users); err != nil {
+				t.Fatal(err)
+			}
+			if got, want := g.administrativeCalls(t), []string{"alice " + method}; !slices.Equal(got, want) {
+				t.Errorf("the administrative series has %q, want %q", got, want)
+			}
+		})
+	}
+}
+
+// interruptedBackup fails every snapshot with an error that leaves the outcome unknown.
+type interruptedBackup struct{ noBackup }
+
+func (interruptedBackup) Snapshot(context.Context, backup.Options, func(*backup.Snapshot) error) error {
+	return rpctypes.ErrGRPCTimeout
+}
+
+// TestAuditOfStreams: of two snapshots with an unknown outcome, root's is administrative. The other was never permitted,
+// and anyone could repeat it to evict records.
+func TestAuditOfStreams(t *testing.T) {
+	g := runGuarded(t, nil)
+	g.node.services.backup = interruptedBackup{}
+	g.users.Enable()
+	g.store.Follow()
+	lines := g.audited(t)
+
+	anonymous, abandon := context.WithCancel(t.Context())
+	defer abandon()
+	snapshot := &pb.Maintenance_ServiceDesc.Streams[0]
+	if _, err := g.conn.NewStream(anonymous, snapshot, pb.Maintenance_Snapshot_FullMethodName); err != nil {
+		t.Fatal(err)
+	}
+	// The calls share a connection, so the node has the stream once it has responded to the login.
+	login, err := pb.NewAuthClient(g.conn).Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "root", Password: "root"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	abandon()
+	if got := lines.next(); len(got) != 1 || got[0].Outcome != audit.Unknown {
+		t.Fatalf("the abandoned stream has left %+v", got)
+	}
+
+	root := metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, login.Token)
+	stream, err := pb.NewMaintenanceClient(g.conn).Snapshot(root, &pb.SnapshotRequest{})
+	for err == nil {
+		_, err = stream.Recv()
+	}
+	if !errors.Is(err, rpctypes.ErrGRPCTimeout) {
+		t.Fatalf("root's snapshot: got %v, want a timeout", err)
+	}
+	if got, want := g.administrativeCalls(t), []string{"root Maintenance/Snapshot"}; !slices.Equal(got, want) {
+		t.Errorf("the administrative series has %q, want %q", got, want)
+	}
+}
+
+// administrativeCalls returns the user and the method of each record in the second series.
+func (g *guarded) administrativeCalls(t *testing.T) (calls []string) {
+	t.Helper()
+	if err := g.node.deps.Audit.Close(); err != nil { // it writes out the records
+		t.Fatal(err)
+	}
+	file, err := g.auditFS.Open("audit/admin/000001.jsonl")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	for lines := json.NewDecoder(file); lines.More(); {
+		var record audit.Record
+		if err := lines.Decode(&record); err != nil {
+			t.Fatal(err)
+		}
+		calls = append(calls, fmt.Sprint(record.User, " ", record.Method))
+	}
+	return calls
+}
