@@ -36,6 +36,21 @@ func (svc *Services) notingClient(by *auditedClient, handle grpc.UnaryHandler) g
 	}
 }
 
+// notingStream is notingClient for a stream, which the guard permits when its request arrives.
+type notingStream struct {
+	grpc.ServerStream
+	svc *Services
+	by  *auditedClient
+}
+
+func (s *notingStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	*s.by = s.svc.auditedClient(s.Context())
+	return nil
+}
+
 // record writes a call into the audit log. by is zero if the call was not permitted, or its client was not noted.
 func (svc *Services) record(ctx context.Context, method string, by auditedClient, req, resp any, err error) {
 	if guard.FromRecipe(ctx) {

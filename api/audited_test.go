@@ -55,17 +55,43 @@ func TestAuditFollowsGuard(t *testing.T) {
 }
 
 // interruptedBackup fails every snapshot with an error that leaves the outcome unknown.
-type interruptedBackup struct{ noBackup }
+type interruptedBackup struct {
+	noBackup
+	meanwhile func()
+}
 
-func (interruptedBackup) Snapshot(context.Context, backup.Options, func(*backup.Snapshot) error) error {
+func (b interruptedBackup) Snapshot(context.Context, backup.Options, func(*backup.Snapshot) error) error {
+	b.meanwhile()
 	return rpctypes.ErrGRPCTimeout
+}
+
+// takeInterruptedSnapshot requests a snapshot, and calls meanwhile while the node serves it.
+func (g *guarded) takeInterruptedSnapshot(ctx context.Context, t *testing.T, meanwhile func()) {
+	t.Helper()
+	g.node.services.backup = interruptedBackup{meanwhile: meanwhile}
+	stream, err := pb.NewMaintenanceClient(g.conn).Snapshot(ctx, &pb.SnapshotRequest{})
+	for err == nil {
+		_, err = stream.Recv()
+	}
+	if !errors.Is(err, rpctypes.ErrGRPCTimeout) {
+		t.Fatalf("the snapshot ended with %v, want a timeout", err)
+	}
+}
+
+// TestAuditOfStreamAcrossAuthEnable: a stream that needed no role when it began is administrative, whenever it ends.
+func TestAuditOfStreamAcrossAuthEnable(t *testing.T) {
+	g := runGuarded(t, nil)
+	g.users.Enable() // the node has not heard of it yet
+	g.takeInterruptedSnapshot(t.Context(), t, func() { g.store.Follow() })
+	if got, want := g.administrativeCalls(t), []string{" Maintenance/Snapshot"}; !slices.Equal(got, want) {
+		t.Errorf("the administrative series has %q, want %q", got, want)
+	}
 }
 
 // TestAuditOfStreams: of two snapshots with an unknown outcome, root's is administrative. The other was never permitted,
 // and anyone could repeat it to evict records.
 func TestAuditOfStreams(t *testing.T) {
 	g := runGuarded(t, nil)
-	g.node.services.backup = interruptedBackup{}
 	g.users.Enable()
 	g.store.Follow()
 	lines := g.audited(t)
@@ -87,13 +113,7 @@ func TestAuditOfStreams(t *testing.T) {
 	}
 
 	root := metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, login.Token)
-	stream, err := pb.NewMaintenanceClient(g.conn).Snapshot(root, &pb.SnapshotRequest{})
-	for err == nil {
-		_, err = stream.Recv()
-	}
-	if !errors.Is(err, rpctypes.ErrGRPCTimeout) {
-		t.Fatalf("root's snapshot: got %v, want a timeout", err)
-	}
+	g.takeInterruptedSnapshot(root, t, func() {})
 	if got, want := g.administrativeCalls(t), []string{"root Maintenance/Snapshot"}; !slices.Equal(got, want) {
 		t.Errorf("the administrative series has %q, want %q", got, want)
 	}

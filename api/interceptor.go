@@ -166,8 +166,8 @@ func (in *interceptor) stream(
 		return in.conns.Stream(ss, info.FullMethod, func(ss grpc.ServerStream) error {
 			return in.svc.streamTranslated(ss, info.FullMethod, prefix, func(ss grpc.ServerStream) error {
 				guarded := in.svc.guard.Stream(ss, m.rule, !info.IsClientStream)
-				if m.audited { // the stream has a pass only once the handler has received a request
-					defer func() { by = in.svc.auditedClient(guarded.Context()) }()
+				if m.audited {
+					guarded = &notingStream{ServerStream: guarded, svc: in.svc, by: &by}
 				}
 				return handler(srv, guarded)
 			})
