@@ -34,6 +34,7 @@ type branchStory struct {
 	before, after int           // restarts
 	linger        time.Duration // after the changes
 	crash         bool          // at the end
+	random        bool          // the story was drawn, so it may end within a documented limit; see lost
 	client        *client
 }
 
@@ -52,6 +53,7 @@ func (s *story) anyRestore(original, copies []string) *restoreStory {
 			after:   max(s.rng.IntN(5)-2, 0),
 			linger:  []time.Duration{0, 2 * time.Second, 10 * time.Second}[s.rng.IntN(3)],
 			crash:   s.rng.IntN(2) == 0,
+			random:  true,
 		}
 	}
 	size := [][2]int{{3, 3}, {3, 3}, {5, 5}, {5, 3}}[s.rng.IntN(4)]
@@ -172,7 +174,7 @@ func (b *branchStory) lost(s salvaged) []string {
 	stoppedAtOnce := b.client.name == "copy" && b.linger == 0 && b.after == 0
 	crossedRanges := slices.ContainsFunc(b.changes, func(name string) bool { return changes[name].crossesRanges })
 	admitted := s.Rewound != nil && s.Rewound.Revision < s.Rewound.Newest
-	if stoppedAtOnce && crossedRanges && admitted {
+	if b.random && stoppedAtOnce && crossedRanges && admitted {
 		return slices.DeleteFunc(b.missing(s), func(name string) bool { return !changes[name].unversioned })
 	}
 	return b.missing(s)
