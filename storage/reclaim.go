@@ -308,11 +308,8 @@ func (s *survey) dropSeparatedGarbage() {
 // take runs a step. It is not finished, without an error, if Pebble did not complete it in time.
 func (r *reclaimer) take(ctx context.Context, st *step, sp space) (finished bool, err error) {
 	if sp.limitedByDisk {
-		before := r.e.measureUsage()
-		defer func() {
-			r.awaitRemovals(ctx)
-			r.retention.judge(before, r.e.measureUsage(), leastGain(sp.memTable, true))
-		}()
+		r.retention.noteStep(r.e)
+		defer r.awaitVerdict(ctx)
 	}
 	limited, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
@@ -329,11 +326,16 @@ func (r *reclaimer) take(ctx context.Context, st *step, sp space) (finished bool
 	return true, nil
 }
 
-// awaitRemovals waits until Pebble has deleted the files that nothing needs, which it does in the background.
-func (r *reclaimer) awaitRemovals(ctx context.Context) {
+// awaitVerdict waits briefly until a step can be judged. Pebble deletes its files in the background, once no view needs
+// them. If that takes longer, a later survey judges the step.
+func (r *reclaimer) awaitVerdict(ctx context.Context) {
 	for wait := time.Millisecond; wait < removalTimeout/2; wait *= 2 {
 		m := r.e.db.Metrics()
-		if m.Table.ObsoleteCount == 0 && m.BlobFiles.ObsoleteCount == 0 || !pause(ctx, wait) {
+		deleting := m.Table.ObsoleteCount > 0 || m.BlobFiles.ObsoleteCount > 0
+		if !deleting && r.retention.review(r.e) {
+			return
+		}
+		if !pause(ctx, wait) {
 			return
 		}
 	}

@@ -48,25 +48,29 @@ type space struct {
 	// pinned is what will be freed anyway: files that open views keep on the disk, or that running compactions replace.
 	pinned int64
 
-	// retained forbids steps for now, because the last one has freed nothing; see retentionDetector.
+	// retained forbids steps for now, because the last ones have freed nothing; see retentionDetector.
 	retained     bool
 	stepHalvings int
 }
 
 // measureSpace compares a survey with the disk and the quota.
 func (e *Engine) measureSpace(s *survey) space {
-	m := e.db.Metrics()
 	disk := e.measureDisk()
 	sp := space{memTable: e.memTableBytes(), spare: disk.spare, free: disk.free, reserve: disk.reserve}
 	sp.live, sp.garbage = s.sum(func(s *slab) bool { return !s.local() })
-	// Pebble's metrics leave out the blob files that views pin.
-	total := m.Total()
-	liveFiles := total.TablesSize - int64(total.VirtualTablesSize) + int64(m.Table.BackingTableSize+m.BlobFiles.LiveSize)
-	sp.pinned = max(e.disk.sums.tableBytes()-liveFiles, 0)
+	sp.pinned = e.pinnedBytes()
 	quotaRoom := e.quotaRoom()
 	sp.room = min(disk.room+sp.pinned, quotaRoom)
 	sp.limitedByDisk = disk.room < quotaRoom
 	return sp
+}
+
+// pinnedBytes measures space.pinned. Pebble's metrics leave out the blob files that views pin.
+func (e *Engine) pinnedBytes() int64 {
+	m := e.db.Metrics()
+	total := m.Total()
+	liveFiles := total.TablesSize - int64(total.VirtualTablesSize) + int64(m.Table.BackingTableSize+m.BlobFiles.LiveSize)
+	return max(e.disk.sums.tableBytes()-liveFiles, 0)
 }
 
 // allowance returns how much garbage may stay. Near a limit, that is half of what the live data leaves. The other half is

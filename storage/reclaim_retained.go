@@ -10,7 +10,8 @@ import (
 
 // A snapshot of the file system retains the files that the engine deletes. A rewrite then takes space and frees none,
 // which makes the next one more urgent. So the reclaimer checks each step against the disk. Retained files show as a
-// growth of the space that others use: the used space without the engine's own files.
+// growth of the space that others use: the used space without the engine's own files. An open view postpones the deletion
+// of a step's files, and with it that check.
 //
 // Another program's writes can look the same, and so can a file system that frees space late. So the reclaimer resumes
 // when others' usage falls, and probes with small steps meanwhile.
@@ -33,13 +34,19 @@ type diskUsage struct {
 	free    int64
 	own     int64 // the size of the engine's files
 	deleted int64 // the size of all tables and blob files that it has deleted so far
+	pinned  int64 // see space
 }
 
 // withoutOwn returns the space that would be free without the engine's files. It falls as others' usage grows.
 func (u diskUsage) withoutOwn() int64 { return u.free + u.own }
 
 func (e *Engine) measureUsage() diskUsage {
-	return diskUsage{deleted: e.disk.sums.deletedBytes(), own: bytesBelow(e.disk.FS, e.dir), free: e.measureDisk().free}
+	return diskUsage{
+		pinned:  e.pinnedBytes(),
+		deleted: e.disk.sums.deletedBytes(),
+		own:     bytesBelow(e.disk.FS, e.dir),
+		free:    e.measureDisk().free,
+	}
 }
 
 // bytesBelow returns the size of the files in a directory tree. It skips those that disappear meanwhile.
@@ -71,15 +78,36 @@ type retention struct {
 // retentionDetector judges the reclaimer's steps. Only the reclaimer's goroutine changes it.
 type retentionDetector struct {
 	current atomic.Pointer[retention] // nil while steps free space
+	// unjudged is the usage before the oldest step whose effect is still unknown, or nil.
+	unjudged *diskUsage
 }
 
-// judge records the effect of a step. Deletions of less than leastBytes are lost in the noise.
-func (d *retentionDetector) judge(before, after diskUsage, leastBytes int64) {
+// noteStep must be called before a step.
+func (d *retentionDetector) noteStep(e *Engine) {
+	if d.unjudged == nil {
+		d.unjudged = new(e.measureUsage())
+	}
+}
+
+// review tries to judge the unjudged steps, and reports whether none is left.
+func (d *retentionDetector) review(e *Engine) bool {
+	if d.unjudged != nil && d.judge(*d.unjudged, e.measureUsage(), leastGain(e.memTableBytes(), true)) {
+		d.unjudged = nil
+	}
+	return d.unjudged == nil
+}
+
+// judge records the effect of some steps, unless most of their files have yet to be deleted. Deletions of less than
+// leastBytes are lost in the noise.
+func (d *retentionDetector) judge(before, after diskUsage, leastBytes int64) (judged bool) {
 	deleted := after.deleted - before.deleted
 	othersGrowth := before.withoutOwn() - after.withoutOwn()
 	// A much larger growth has another cause. And a file system that reports a constant size says nothing.
 	resemblesDeleted := deleted/2 <= othersGrowth && othersGrowth <= 2*deleted
 	retained := deleted >= leastBytes && resemblesDeleted && after.free < before.free
+	if undeleted := after.pinned - before.pinned; !retained && undeleted > deleted {
+		return false
+	}
 
 	var next retention
 	if last := d.current.Load(); last != nil {
@@ -100,6 +128,7 @@ func (d *retentionDetector) judge(before, after diskUsage, leastBytes int64) {
 	default:
 		d.reset()
 	}
+	return true
 }
 
 func (d *retentionDetector) reset() { d.current.Store(nil) }
@@ -123,6 +152,7 @@ func (d *retentionDetector) active() *retention {
 
 // restrict adds to a measurement what the retention of files allows, unless their space has arrived since.
 func (d *retentionDetector) restrict(e *Engine, sp *space) {
+	d.review(e)
 	r := d.current.Load()
 	if r == nil {
 		return
@@ -133,7 +163,8 @@ func (d *retentionDetector) restrict(e *Engine, sp *space) {
 		d.reset()
 		return
 	}
-	sp.retained = time.Now().Before(r.probeAt)
+	awaitsVerdict := d.unjudged != nil
+	sp.retained = awaitsVerdict || time.Now().Before(r.probeAt)
 	sp.stepHalvings = r.halvings
 }
 

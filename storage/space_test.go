@@ -115,6 +115,45 @@ func TestSnapshotStopsRewrites(t *testing.T) {
 	})
 }
 
+// TestSnapshotBesideReaders: views keep the files of each step until it has ended, so no step sees their deletion. The
+// reclaimer must notice a snapshot all the same, and must not mistake the views for one.
+func TestSnapshotBesideReaders(t *testing.T) {
+	for name, hasSnapshot := range map[string]bool{"snapshot": true, "no snapshot": false} {
+		t.Run(name, func(t *testing.T) {
+			withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
+				s.fill(tightStoreBytes*70/100, constantSize(16000))
+				check(t, s.e.Flush())
+				s.follow(time.Minute)
+				if hasSnapshot {
+					removeSnapshot := s.takeSnapshot()
+					defer removeSnapshot()
+				}
+				before := s.free()
+				s.deleteKeys(func(key int) bool { return key%2 == 0 })
+				s.followBesideViews(2*time.Minute, 2*time.Second)
+
+				if s.full() || s.e.FilesRetained() != hasSnapshot {
+					t.Errorf("%d of %d KiB are still free; reported: %v", s.free()>>10, before>>10, s.e.FilesRetained())
+				}
+				if stored := s.e.DataBytes(); !hasSnapshot && stored > s.live*16/10 {
+					t.Errorf("%d KiB of values take %d KiB", s.live>>10, stored>>10)
+				}
+			})
+		})
+	}
+}
+
+// followBesideViews is follow while one view after the other is open, each for the given time.
+func (s *tightStore) followBesideViews(d, each time.Duration) {
+	for range d / each {
+		view := s.e.View()
+		_, _, err := view.Get(benchKey(nil, 1), s.revision, ScanOptions{})
+		check(s.t, err)
+		s.follow(each)
+		view.Close()
+	}
+}
+
 // TestRetentionNeedsEvidence: only a step whose deleted files show up as others' usage stops the reclaimer.
 func TestRetentionNeedsEvidence(t *testing.T) {
 	before := diskUsage{free: 1000, own: 1000}
