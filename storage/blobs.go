@@ -40,7 +40,7 @@ func (e *Engine) SeparateValues() error { return e.Format.raise(formatBlobs) }
 func (e *Engine) separationPolicy() pebble.ValueSeparationPolicy {
 	p := pebble.ValueSeparationPolicy{
 		Enabled: e.Format.has(formatBlobs), MinimumSize: blobValueBytes,
-		MaxBlobReferenceDepth: int(e.reclaimer.rewriter.depthLimit.Load()),
+		MaxBlobReferenceDepth: e.reclaimer.rewriter.nextDepthLimit(),
 		TargetGarbageRatio:    1, // Pebble never rewrites a blob file
 	}
 	if e.Format.smallBlobs.Load() {

@@ -80,7 +80,9 @@ func (e *Engine) eventListener() *pebble.EventListener {
 		},
 		TableStatsLoaded: func(pebble.TableStatsInfo) { e.reclaimer.wake() },
 		CompactionBegin:  e.reclaimer.rewriter.compactionBegins,
+		TableCreated:     func(i pebble.TableCreateInfo) { e.reclaimer.rewriter.limitTaken(i.JobID) },
 		CompactionEnd: func(i pebble.CompactionInfo) {
+			e.reclaimer.rewriter.limitTaken(i.JobID)
 			e.disk.tablesChanged()
 			if i.Err == nil {
 				e.reclaimer.wake()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 	"reflect"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -76,14 +77,16 @@ func (st *step) keys() pebble.KeyRange {
 }
 
 // rewriter runs steps, and decides for each of Pebble's compactions whether it copies its separated values.
-// Pebble's callbacks hold its lock, so they only use atomics.
+// Pebble's callbacks hold its lock, so they must not wait.
 type rewriter struct {
 	e       *Engine
 	current atomic.Pointer[step] // nil between steps
 	// fullAt is the value of storedSoFar at which the room of the last survey is used up.
 	fullAt atomic.Int64
-	// depthLimit is the MaxBlobReferenceDepth for the compaction that has begun last.
+	// depthLimit is the MaxBlobReferenceDepth for the compaction that has begun last, apart from oversized ones.
 	depthLimit atomic.Int64
+	// oversized has the job IDs of the compactions that have no room to copy, and may not have asked for the limit yet.
+	oversized sync.Map
 }
 
 // A compaction copies its values if its tables refer to more overlapping blob files than the limit.
@@ -136,8 +139,8 @@ func (r *rewriter) spanPolicy(start []byte) (pebble.SpanPolicy, []byte, error) {
 	return policy, end, err
 }
 
-// compactionBegins sets the depth limit. Pebble asks for it a moment later, without saying for which compaction. In the
-// rare case that another one begins in between, values are copied needlessly, or the span needs another step.
+// compactionBegins sets the depth limit. Pebble asks for it a moment later, without saying for which compaction. If
+// another one begins in between, values that fit are copied needlessly, or the span needs another step.
 func (r *rewriter) compactionBegins(info pebble.CompactionInfo) {
 	var valueBytes int64
 	inStep := false
@@ -154,10 +157,22 @@ func (r *rewriter) compactionBegins(info pebble.CompactionInfo) {
 	case inStep && info.Output.Level >= st.level && valueBytes <= r.copyBytesOf(st):
 		r.depthLimit.Store(alwaysCopy)
 	case valueBytes > r.copyBytesMax():
-		r.depthLimit.Store(neverCopy)
+		r.oversized.Store(info.JobID, struct{}{})
 	default:
 		r.depthLimit.Store(blobDepthMax)
 	}
+}
+
+// limitTaken is called when a job creates a table or ends. It has its depth limit by then, or needs none.
+func (r *rewriter) limitTaken(jobID int) { r.oversized.Delete(jobID) }
+
+// nextDepthLimit returns the limit for a compaction that asks now. If that could be an oversized one, it must not get the
+// limit of a step that has begun since: it would copy all of its values, and could fill the disk.
+func (r *rewriter) nextDepthLimit() int {
+	for range r.oversized.Range {
+		return neverCopy
+	}
+	return int(r.depthLimit.Load())
 }
 
 // storedSoFar is at least what writes have added since the start. Each is committed twice: to a Raft log, and as data.
