@@ -308,8 +308,10 @@ func (s *survey) dropSeparatedGarbage() {
 // take runs a step. It is not finished, without an error, if Pebble did not complete it in time.
 func (r *reclaimer) take(ctx context.Context, st *step, sp space) (finished bool, err error) {
 	if sp.limitedByDisk {
-		r.retention.noteStep(r.e)
-		defer r.awaitVerdict(ctx)
+		// A view that still keeps the files of an earlier step will keep these too, so waiting is of no use then.
+		if earlierJudged := r.retention.noteStep(r.e); earlierJudged {
+			defer r.awaitVerdict(ctx)
+		}
 	}
 	limited, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()

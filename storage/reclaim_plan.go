@@ -49,7 +49,9 @@ type space struct {
 	pinned int64
 
 	// retained forbids steps for now, because the last ones have freed nothing; see retentionDetector.
-	retained     bool
+	retained bool
+	// probing is set while views keep the files of a step that is to show whether that is still so.
+	probing      bool
 	stepHalvings int
 }
 
@@ -97,8 +99,8 @@ func (sp space) stepBytes() int64 {
 // are sized so that they fit (fit.go), unless an earlier release wrote them, or other files have taken the reserve.
 func (sp space) fits(s *slab) bool { return s.live() <= sp.free/2 }
 
-// blocked reports whether open views keep so many replaced files that further copies could fill the disk.
-func (sp space) blocked() bool { return sp.pinned > sp.spare/2 }
+// blocked reports whether further copies must wait for open views, because they could fill the disk.
+func (sp space) blocked() bool { return sp.probing || sp.pinned > sp.spare/2 }
 
 // A demand says which steps are worth taking.
 type demand struct {

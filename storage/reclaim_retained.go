@@ -24,6 +24,8 @@ const (
 	probeHalvings = 6
 	// A pause of reportedPause is reported. The shorter ones before it outlast the delay with which btrfs and ZFS free space.
 	reportedPause = time.Minute
+	// measureAttempts bounds a measurement on a node that deletes files all the time.
+	measureAttempts = 8
 )
 
 var errFilesRetained = errors.New("failed to free disk space: deleted files keep theirs; " +
@@ -40,13 +42,19 @@ type diskUsage struct {
 // withoutOwn returns the space that would be free without the engine's files. It falls as others' usage grows.
 func (u diskUsage) withoutOwn() int64 { return u.free + u.own }
 
-func (e *Engine) measureUsage() diskUsage {
-	return diskUsage{
-		pinned:  e.pinnedBytes(),
-		deleted: e.disk.sums.deletedBytes(),
-		own:     bytesBelow(e.disk.FS, e.dir),
-		free:    e.measureDisk().free,
+// measureUsage starts over if a file is deleted meanwhile. That file would count both as the engine's and as free space,
+// and the next measurement would then show it as a growth of others' usage.
+func (e *Engine) measureUsage() (u diskUsage) {
+	for range measureAttempts {
+		u.deleted = e.disk.sums.deletedBytes()
+		u.pinned = e.pinnedBytes()
+		u.own = bytesBelow(e.disk.FS, e.dir)
+		u.free = e.measureDisk().free
+		if e.disk.sums.deletedBytes() == u.deleted {
+			break
+		}
 	}
+	return u
 }
 
 // bytesBelow returns the size of the files in a directory tree. It skips those that disappear meanwhile.
@@ -82,11 +90,13 @@ type retentionDetector struct {
 	unjudged *diskUsage
 }
 
-// noteStep must be called before a step.
-func (d *retentionDetector) noteStep(e *Engine) {
-	if d.unjudged == nil {
-		d.unjudged = new(e.measureUsage())
+// noteStep must be called before a step. It reports whether all earlier ones have been judged.
+func (d *retentionDetector) noteStep(e *Engine) bool {
+	if d.unjudged != nil {
+		return false
 	}
+	d.unjudged = new(e.measureUsage())
+	return true
 }
 
 // review tries to judge the unjudged steps, and reports whether none is left.
@@ -163,8 +173,8 @@ func (d *retentionDetector) restrict(e *Engine, sp *space) {
 		d.reset()
 		return
 	}
-	awaitsVerdict := d.unjudged != nil
-	sp.retained = awaitsVerdict || time.Now().Before(r.probeAt)
+	sp.retained = time.Now().Before(r.probeAt)
+	sp.probing = d.unjudged != nil
 	sp.stepHalvings = r.halvings
 }
 

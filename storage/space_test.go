@@ -2,6 +2,7 @@ package storage
 
 import (
 	"errors"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -100,7 +101,10 @@ func TestSnapshotStopsRewrites(t *testing.T) {
 		before := s.free()
 		s.deleteKeys(func(key int) bool { return key%2 == 0 })
 		s.follow(10 * time.Minute)
-		if lost := before - s.free(); lost > before/2 || !s.e.FilesRetained() {
+		// The step that reveals the snapshot can have the full size. Each of the probes after it copies half a table.
+		const probes, probeBytes = 10, 1 << 19
+		allowed := (stepMemTables+1)*s.e.memTableBytes() + probes*probeBytes
+		if lost := before - s.free(); lost > allowed || !s.e.FilesRetained() {
 			t.Errorf("rewrites took %d of %d KiB; reported: %v", lost>>10, before>>10, s.e.FilesRetained())
 		}
 		if err := s.e.Compact(t.Context()); !errors.Is(err, errFilesRetained) {
@@ -130,7 +134,7 @@ func TestSnapshotBesideReaders(t *testing.T) {
 				}
 				before := s.free()
 				s.deleteKeys(func(key int) bool { return key%2 == 0 })
-				s.followBesideViews(2*time.Minute, 2*time.Second)
+				s.followBesideViews(3*time.Minute, 10*time.Second)
 
 				if s.full() || s.e.FilesRetained() != hasSnapshot {
 					t.Errorf("%d of %d KiB are still free; reported: %v", s.free()>>10, before>>10, s.e.FilesRetained())
@@ -143,6 +147,56 @@ func TestSnapshotBesideReaders(t *testing.T) {
 	}
 }
 
+// TestProbeWaitsForView: a snapshot was found and has been removed, but the engine cannot know that before a step. A view
+// delays that step's verdict. Neither the background work nor a defragmentation may give up meanwhile.
+func TestProbeWaitsForView(t *testing.T) {
+	for name, defragments := range map[string]bool{"background": false, "defragmentation": true} {
+		t.Run(name, func(t *testing.T) {
+			withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
+				s.fill(tightStoreBytes*70/100, constantSize(16000))
+				check(t, s.e.Flush())
+				s.follow(time.Minute)
+				s.e.reclaimer.retention.current.Store(&retention{
+					bytes: tightStoreBytes, withoutOwn: tightStoreBytes, halvings: probeHalvings, pause: time.Hour, idle: true,
+				})
+				s.deleteKeys(func(key int) bool { return key%2 == 0 })
+				var reader sync.WaitGroup
+				reader.Go(func() { s.followBesideViews(time.Minute, 10*time.Second) })
+				if defragments {
+					if err := s.e.Compact(t.Context()); err != nil {
+						t.Errorf("the defragmentation failed: %v", err)
+					}
+				}
+				reader.Wait()
+				s.follow(time.Minute)
+				if stored := s.e.DataBytes(); stored > s.live*16/10 {
+					t.Errorf("%d KiB of values take %d KiB", s.live>>10, stored>>10)
+				}
+			})
+		})
+	}
+}
+
+// TestOneProbeAtATime: while a view keeps the files of a probe, further ones would copy without learning anything.
+func TestOneProbeAtATime(t *testing.T) {
+	withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
+		s.fill(tightStoreBytes*70/100, constantSize(16000))
+		check(t, s.e.Flush())
+		s.follow(time.Minute)
+		removeSnapshot := s.takeSnapshot()
+		defer removeSnapshot()
+		s.deleteKeys(func(key int) bool { return key%2 == 0 })
+		s.follow(20 * time.Second)
+
+		before := s.free()
+		s.followBesideViews(5*time.Minute, 5*time.Minute)
+		const oneProbe = 1 << 20 // it copies the live half of a table of this size
+		if lost := before - s.free(); lost > oneProbe {
+			t.Errorf("probes took %d KiB, want at most %d", lost>>10, oneProbe>>10)
+		}
+	})
+}
+
 // followBesideViews is follow while one view after the other is open, each for the given time.
 func (s *tightStore) followBesideViews(d, each time.Duration) {
 	for range d / each {
@@ -151,6 +205,7 @@ func (s *tightStore) followBesideViews(d, each time.Duration) {
 		check(s.t, err)
 		s.follow(each)
 		view.Close()
+		synctest.Wait() // until its files are deleted
 	}
 }
 
