@@ -1,8 +1,10 @@
 package httpdiff
 
 import (
+	"errors"
 	"net/http"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -42,6 +44,7 @@ func TestWebSocket(t *testing.T) {
 
 // compareDialogues takes the addresses and tokens of etcd and of Pontoon.
 func compareDialogues(t *testing.T, addrs, tokens [2]string) {
+	names := [2]string{"etcd", "Pontoon"}
 	for i, d := range dialogues {
 		var logs [2]string
 		for k, addr := range addrs {
@@ -71,10 +74,11 @@ func compareDialogues(t *testing.T, addrs, tokens [2]string) {
 						logs[k] += normal("", string(answer)) + "\n"
 					}
 				}
-				if !websocket.IsCloseError(
-					err, websocket.CloseNormalClosure, websocket.CloseAbnormalClosure,
-				) {
-					t.Errorf("%s at %s does not end: %v", d.path, addr, err)
+				closed := websocket.IsCloseError(err, websocket.CloseNormalClosure, websocket.CloseAbnormalClosure)
+				// etcd may close the socket before it has read the client's message, which resets the connection.
+				resetByEtcd := names[k] == "etcd" && errors.Is(err, syscall.ECONNRESET)
+				if !closed && !resetByEtcd {
+					t.Errorf("%s at %s does not end: %v", d.path, names[k], err)
 				}
 			}
 			_ = c.Close()
