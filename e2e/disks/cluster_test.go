@@ -29,14 +29,17 @@ var (
 // cores is the size of the modelled machines.
 const cores = 16
 
-// setup describes a cluster. The zero value of a field means its default. Tests with the same nodes, ranges, keys and
-// policy share the cost of loading the data.
+// setup describes a cluster. The zero value of a field means its default. Tests with the same nodes, ranges, keys,
+// policy and loadMemTable share the cost of loading the data.
 type setup struct {
 	nodes  int // default 3; ranges have up to three replicas
 	ranges int // with cold keys, default 4; hotKey has another
 	keys   int // default: see -disks.keys
 	policy node.LeaderPolicy
 	speed  diskmodel.Speed // of a measurement; default diskmodel.Cloud
+	// loadMemTable is the size of the memtables while the data is loaded, which determines the size of the files. The
+	// default is 16 MiB, so that a small store has several levels.
+	loadMemTable uint64
 	// pageCache is the least size of the page cache, in bytes.
 	pageCache int64
 	// unsettled starts the test as soon as the nodes are ready, with empty caches.
@@ -62,6 +65,7 @@ func measured(t *testing.T, s setup, f func(c *cluster)) {
 
 func (s setup) run(t *testing.T, f func(c *cluster)) {
 	s.nodes, s.ranges = cmp.Or(s.nodes, 3), cmp.Or(s.ranges, 4)
+	s.loadMemTable = cmp.Or(s.loadMemTable, 16<<20)
 	files := vfs.NewMem()
 	must(t, errOf(vfs.Clone(s.dataset(t), files, dataRoot, dataRoot)))
 	threshold.Set("storage.baseLevelBytes", 1<<20) // in proportion to the memtables

@@ -56,7 +56,7 @@ var datasets = map[string]vfs.FS{}
 
 // dataset returns the files of a stopped cluster that holds the keys. The caller must not modify them.
 func (s setup) dataset(t *testing.T) vfs.FS {
-	name := fmt.Sprintf("%d-%d-%d%s", s.nodes, s.ranges, s.keys, s.policy)
+	name := fmt.Sprintf("%d-%d-%d-%d%s", s.nodes, s.ranges, s.keys, s.loadMemTable, s.policy)
 	if files := datasets[name]; files != nil {
 		return files
 	}
@@ -75,7 +75,9 @@ func (s setup) dataset(t *testing.T) vfs.FS {
 // loadInto creates the keys in order, updates 3% of them at random, and compacts the history.
 func (s setup) loadInto(t *testing.T, files vfs.FS) {
 	loading := setup{nodes: s.nodes, ranges: s.ranges, keys: s.keys, policy: s.policy}
-	loading.configure = func(_ int, cfg *node.Config) { cfg.MemTableBytes, cfg.CacheBytes = 16<<20, 64<<20 }
+	loading.configure = func(_ int, cfg *node.Config) {
+		cfg.MemTableBytes, cfg.CacheBytes = s.loadMemTable, 4*int64(s.loadMemTable)
+	}
 	loading.start(t, files, func(c *cluster) {
 		next := -1
 		for next+1 < s.keys {

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -70,8 +71,11 @@ func (c *cluster) restartAndSplit(percentMax float64) {
 	atMost(c.t, "% of the data read by a split", c.percentRead(c.nodes, func() { must(c.t, c.Split(1, middle)) }), percentMax)
 }
 
+// A restart checks both ends of every file, and reads the tables that delete much. For their share to be a real node's,
+// the files are written with the default memtable, and the store is ten times as large as that.
 func TestTargetRestartAndSplit(t *testing.T) {
-	measured(t, setup{keys: *keysFlag / 4 * 10}, func(c *cluster) { c.restartAndSplit(2) })
+	s := setup{keys: *keysFlag * 10, loadMemTable: node.Default().MemTableBytes}
+	measured(t, s, func(c *cluster) { c.restartAndSplit(2) })
 }
 
 // TestNoScansOfStoredData is the quick version of both targets. One bucket is up to an eighth of so small a store.
