@@ -42,7 +42,7 @@ type space struct {
 	garbage  int64
 	// room is what can be added until the node counts as full, within disk and quota. It is negative on a full node.
 	room int64
-	// limitedByDisk is false if the quota leaves less room than the disk, or if the disk's size is unknown.
+	// limitedByDisk is set if the disk is tight, or leaves less room than the quota.
 	limitedByDisk        bool
 	spare, free, reserve int64 // see diskSpace
 	// pinned is what will be freed anyway: files that open views keep on the disk, or that running compactions replace.
@@ -63,7 +63,7 @@ func (e *Engine) measureSpace(s *survey) space {
 	sp.pinned = e.pinnedBytes()
 	quotaRoom := e.quotaRoom()
 	sp.room = min(disk.room+sp.pinned, quotaRoom)
-	sp.limitedByDisk = disk.room < quotaRoom
+	sp.limitedByDisk = disk.tight || disk.room < quotaRoom
 	return sp
 }
 

@@ -119,6 +119,38 @@ func TestSnapshotStopsRewrites(t *testing.T) {
 	})
 }
 
+// TestSnapshotAboveQuota: the quota was lowered far below the data. Rewrites help with that even under a snapshot, but they
+// must stop before the disk runs out.
+func TestSnapshotAboveQuota(t *testing.T) {
+	for name, c := range map[string]struct {
+		diskBytes int64
+		stops     bool
+	}{
+		"small disk": {tightStoreBytes, true},
+		"large disk": {4 * tightStoreBytes, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTightStore(t, c.diskBytes, tightStoreBytes/4, func(t *testing.T, s *tightStore) {
+				s.fill(tightStoreBytes*70/100, constantSize(16000))
+				check(t, s.e.Flush())
+				s.follow(time.Minute)
+				removeSnapshot := s.takeSnapshot()
+				defer removeSnapshot()
+				s.deleteKeys(func(key int) bool { return key%2 == 0 })
+				s.follow(5 * time.Second)
+
+				stopped := s.e.reclaimer.retention.active() != nil
+				if stopped != c.stops || s.free() < int64(diskio.Reserve(tightStoreBytes))/2 {
+					t.Errorf("%d KiB are still free; stopped: %v", s.free()>>10, stopped)
+				}
+				if stored := s.e.DataBytes(); !c.stops && stored > s.live*11/10 {
+					t.Errorf("%d KiB of values take %d KiB", s.live>>10, stored>>10)
+				}
+			})
+		})
+	}
+}
+
 // TestSnapshotBesideReaders: views keep the files of each step until it has ended, so no step sees their deletion. The
 // reclaimer must notice a snapshot all the same, and must not mistake the views for one.
 func TestSnapshotBesideReaders(t *testing.T) {
