@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
@@ -85,7 +86,8 @@ type rewriter struct {
 	fullAt atomic.Int64
 	// depthLimit is the MaxBlobReferenceDepth for the compaction that has begun last, apart from oversized ones.
 	depthLimit atomic.Int64
-	// oversized has the job IDs of the compactions that have no room to copy, and may not have asked for the limit yet.
+	// oversized has the start times, by job ID, of the compactions that have no room to copy, and may not have asked for the
+	// limit yet.
 	oversized sync.Map
 }
 
@@ -94,6 +96,10 @@ const (
 	alwaysCopy = 0
 	neverCopy  = math.MaxInt32
 )
+
+// limitRequestDelayMax is the time within which a compaction asks for its limit, which it does before any I/O. Its first
+// table can come much later, if it drops many keys or waits for the repair of a corrupt table.
+const limitRequestDelayMax = time.Second
 
 func newRewriter(e *Engine) *rewriter {
 	r := &rewriter{e: e}
@@ -157,7 +163,7 @@ func (r *rewriter) compactionBegins(info pebble.CompactionInfo) {
 	case inStep && info.Output.Level >= st.level && valueBytes <= r.copyBytesOf(st):
 		r.depthLimit.Store(alwaysCopy)
 	case valueBytes > r.copyBytesMax():
-		r.oversized.Store(info.JobID, struct{}{})
+		r.oversized.Store(info.JobID, time.Now())
 	default:
 		r.depthLimit.Store(blobDepthMax)
 	}
@@ -169,8 +175,10 @@ func (r *rewriter) limitTaken(jobID int) { r.oversized.Delete(jobID) }
 // nextDepthLimit returns the limit for a compaction that asks now. If that could be an oversized one, it must not get the
 // limit of a step that has begun since: it would copy all of its values, and could fill the disk.
 func (r *rewriter) nextDepthLimit() int {
-	for range r.oversized.Range {
-		return neverCopy
+	for _, began := range r.oversized.Range {
+		if time.Since(began.(time.Time)) < limitRequestDelayMax {
+			return neverCopy
+		}
 	}
 	return int(r.depthLimit.Load())
 }

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -13,6 +14,7 @@ func TestOversizedCompactionBesideStep(t *testing.T) {
 	for name, settle := range map[string]func(*pebble.EventListener){
 		"it creates a table": func(l *pebble.EventListener) { l.TableCreated(pebble.TableCreateInfo{JobID: oversizedJob}) },
 		"it ends":            func(l *pebble.EventListener) { l.CompactionEnd(pebble.CompactionInfo{JobID: oversizedJob}) },
+		"it stalls":          func(*pebble.EventListener) { time.Sleep(limitRequestDelayMax) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
