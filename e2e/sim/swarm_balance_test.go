@@ -82,7 +82,7 @@ func (r *swarmRun) chaseSequencer() {
 	tie := preferLeadersOn(r.c.Sequencer())
 	r.mustPutSetting(tie.Setting(), tie.Value())
 	r.atEnd = append(r.atEnd, func() { r.mustPutSetting(tie.Setting(), nil) })
-	time.Sleep(20 * time.Second)
+	time.Sleep(40 * time.Second) // each new leader is left in place for a while
 	r.sleepUpTo(30 * time.Second)
 	r.storm()
 }
