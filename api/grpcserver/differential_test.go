@@ -270,8 +270,11 @@ func compare(t *testing.T, p clientPlan, got, want []result) {
 		// A call finds the link either idle or busy, and the order of goroutines decides that for a few calls. So a
 		// percentile can jump between two runs of the same server, and the reference is taken two calls further up.
 		ref := theirs[min(i+2, len(theirs)-1)]
-		// Below 2 ms, it only matters whether a call has just missed a write.
-		if ours[i] > max(2*ref, ref+2*time.Millisecond) {
+		// A call may have just missed a write. All calls that a stall has held up miss the same one, which shifts many
+		// percentiles at once.
+		const writeBytes = 32 << 10
+		missedWrite := 2*time.Millisecond + writeBytes*time.Second/time.Duration(p.rate)
+		if ours[i] > max(2*ref, ref+missedWrite) {
 			t.Errorf("p%d of small calls is more than twice that of gRPC's server", percentile)
 		}
 	}
