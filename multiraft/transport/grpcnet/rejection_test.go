@@ -53,7 +53,7 @@ var actedOn = []string{
 	"by pontoon range recover", "pontoon: ", " has a new data directory",
 }
 
-// TestOlderReleases: a peer before 0.8.0 is rejected with the remedy, in words that it does not act on.
+// TestOlderReleases: a peer before 0.9.0 is rejected with the remedy, in words that it does not act on.
 func TestOlderReleases(t *testing.T) {
 	for _, tc := range []struct {
 		version  string // programs that embed Pontoon report their own, or none
@@ -66,7 +66,8 @@ func TestOlderReleases(t *testing.T) {
 		{"0.5.0", 2, true},
 		{"0.6.0", 3, true},
 		{"0.7.0", 4, true},
-		{"0.8.0", 5, false},
+		{"0.8.0", 5, true},
+		{"0.9.0", 6, false},
 		{"0.2.0", protocol, false},
 		{"", protocol + 1, false},
 	} {

@@ -8,10 +8,10 @@ import (
 
 // protocol is the number in this release's hellos. Raise it in each release that changes what nodes send one another,
 // so that a later one can reject it. A greater number is accepted: the newer node decides.
-const protocol = 6
+const protocol = 7
 
-// protocolMin is the protocol of 0.8.0, the oldest release that can be a peer.
-const protocolMin = 5
+// protocolMin is the protocol of 0.9.0, the oldest release that can be a peer.
+const protocolMin = 6
 
 // checkRelease rejects a peer whose release is too old, and records the verdict for Outdated.
 //
@@ -28,9 +28,9 @@ func (t *Transport) checkRelease(h *pontoonpb.Hello) error {
 	if supported {
 		return nil
 	}
-	return rejection.Errorf(rejection.Other, "node %v runs a release older than 0.8.0, which node %v does not support: "+
+	return rejection.Errorf(rejection.Other, "node %v runs a release older than 0.9.0, which node %v does not support: "+
 		"restart all older nodes on the new release; for a rolling upgrade, first take all nodes through each release "+
-		"to 0.8.0 and run `pontoon cluster finish-upgrade`", ids.NodeID(h.GetNodeId()), t.cfg.Self)
+		"to 0.9.0 and run `pontoon cluster finish-upgrade`", ids.NodeID(h.GetNodeId()), t.cfg.Self)
 }
 
 // Outdated returns the incarnation in a node's latest hello if its release was too old, and otherwise 0.
