@@ -60,8 +60,8 @@ type Config struct {
 	// Vouch reports whether a replica of the placement group is on this node and has promised no later term than
 	// the given one; see Group.ProposeEarly. It must not block. If it is nil, this node never vouches.
 	Vouch func(replica ids.ReplicaID, term uint64) bool
-	// Unready reports whether a local replica cannot apply entries for now. It then votes, but accepts no leadership
-	// transfer, and campaigns only if no other replica wins. Workers call it. It may be nil.
+	// Unready reports whether a local replica should not lead for now, as when it cannot apply entries. It then votes, but
+	// accepts no leadership transfer, and campaigns only if no other replica wins. Workers call it. It may be nil.
 	Unready func(ids.RangeID) bool
 	// OnLogWrite lets tests check the entries of each log write before they reach the disk. It may be nil.
 	OnLogWrite func(ids.RangeID, []*raftpb.Entry)

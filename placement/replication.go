@@ -25,11 +25,6 @@ func followsMembers(k *catalog.Catalog) bool {
 	return string(value) == FollowMembers || k.IsNew()
 }
 
-func followMembersCommand() *pontoonpb.PlacementCommand {
-	return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
-		PutSetting: &pontoonpb.SettingRecord{Name: ReplicationSetting, Value: []byte(FollowMembers)}}}
-}
-
 // awaitedFor is how long plans are made faster after a caller has asked what is pending for a node.
 const awaitedFor = 2 * planHurry
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/internal/space"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
@@ -16,16 +17,33 @@ import (
 
 // This file is the leader's part in upgrades. catalog/features.go says what waits for their end.
 
-// foundingLocked returns the commands that give a new cluster the defaults and the features of this release.
-// They are proposed before the first lease of a sequencer. So no client is served before them, and they are in
-// the log, which all replicas have, whatever release has written their first state.
-func (s *Service) foundingLocked() []*pontoonpb.PlacementCommand {
+// foundingLocked returns the commands that enable features without finish-upgrade: all of them in a new cluster, which
+// also gets this release's defaults, and otherwise the baseline. They are proposed before the first lease of a sequencer.
+// So no client is served before them, and they are in the log, which all replicas have, whatever release has written
+// their first state.
+func (s *Service) foundingLocked() (commands []*pontoonpb.PlacementCommand) {
 	k := s.mu.catalog
-	if !k.IsNew() || len(k.Unfinished()) == 0 {
+	if k.IsNew() && len(k.Unfinished()) > 0 {
+		return append(commands, settingCommand(ReplicationSetting, FollowMembers), enableCommand(catalog.Features()))
+	}
+	if k.HasBaseline() {
 		return nil
 	}
-	return []*pontoonpb.PlacementCommand{followMembersCommand(), {Kind: &pontoonpb.PlacementCommand_FinishUpgrade{
-		FinishUpgrade: &pontoonpb.FinishUpgrade{Features: catalog.Features()}}}}
+	if !k.Has(catalog.FeatureMemberList) {
+		// Up to 0.5.0, nodes published their pods to Kubernetes without this record, so assume that they did.
+		commands = append(commands, settingCommand(setting.KubernetesMembers, setting.Published))
+	}
+	return append(commands, enableCommand(catalog.Baseline()))
+}
+
+func settingCommand(name, value string) *pontoonpb.PlacementCommand {
+	return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
+		PutSetting: &pontoonpb.SettingRecord{Name: name, Value: []byte(value)}}}
+}
+
+func enableCommand(features []string) *pontoonpb.PlacementCommand {
+	return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_FinishUpgrade{
+		FinishUpgrade: &pontoonpb.FinishUpgrade{Features: features}}}
 }
 
 // release is what a node has last said about its binary.

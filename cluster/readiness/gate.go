@@ -44,6 +44,7 @@ type Placement interface {
 	Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 	Listing(ctx context.Context, digest uint64) (*pontoonpb.ReplicaListing, error)
 	Range(context.Context, ids.RangeID) (*ids.Descriptor, error)
+	RequireFeatures(ctx context.Context, features ...string) error
 }
 
 // Start is a kind of start, which determines what else the gate waits for.
@@ -74,6 +75,8 @@ type Config struct {
 type Gate struct {
 	open   chan struct{}
 	reason atomic.Value // a string that says what the gate waits for
+
+	lacksBaseline atomic.Bool
 }
 
 // New returns a closed gate.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement/agent/reconcile"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -25,6 +26,7 @@ type state struct {
 	leaderless, full, unseen          bool
 	active, blocked                   uint32
 	copying, memberDown, undetected   bool
+	noBaseline                        bool
 	pending                           string
 	err                               error
 }
@@ -76,6 +78,15 @@ func descriptor(learner bool) *ids.Descriptor {
 func (cluster) Range(context.Context, ids.RangeID) (*ids.Descriptor, error) {
 	return descriptor(false), nil
 }
+
+func (c cluster) RequireFeatures(_ context.Context, features ...string) error {
+	if c.now().noBaseline {
+		return catalog.Check(features, nil)
+	}
+	return c.now().err
+}
+
+func (cluster) HandOver()             {}
 func (cluster) Alive(ids.NodeID) bool { return true }
 func (c cluster) DiskFull() bool      { return c.now().full }
 

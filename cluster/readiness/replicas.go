@@ -19,6 +19,8 @@ type Node interface {
 	Alive(peer ids.NodeID) bool
 	// PeerReplicas asks another node for the status of its replicas of some ranges.
 	PeerReplicas(ctx context.Context, peer ids.NodeID, ranges []uint64) ([]*pontoonpb.ReplicaStatus, error)
+	// HandOver transfers the leadership of the node's data ranges to other nodes.
+	HandOver()
 }
 
 // lag counts the node's replicas that have not caught up.

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -92,21 +91,14 @@ func writeEveryWay(t *testing.T, cl *clientv3.Client, rng *rand.Rand) {
 	}
 }
 
-// TestLinks: versions get links once the upgrade is finished, and collection leaves nothing behind in either format.
+// TestLinks: collection leaves nothing behind of versions with links, or of the older ones without them.
 func TestLinks(t *testing.T) {
 	seeds(t, func(t *testing.T, seed uint64) {
 		c, rng := New(t, Options{Seed: seed, Nodes: 4, Replicas: 3}), rand.New(rand.NewPCG(seed, 0))
-		c.unfinishUpgrade()
 		cl := c.Client(1, nil)
 		defer cl.Close()
-		time.Sleep(3 * time.Second) // the nodes report, and learn the features
-		writeEveryWay(t, cl, rng)
-		if links := c.checkGarbage(true); links > 0 {
-			t.Fatalf("%d links before the upgrade is finished", links)
-		}
-		c.Eventually(time.Minute, "the upgrade is finished", func() error {
-			return errorOf(c.Node(1).Process().Admin().FinishUpgrade(t.Context(), &pontoonpb.FinishUpgrade{}))
-		})
+		writeEveryWay(t, cl, rng) // there are no links until the nodes have reported, and learned the features
+		time.Sleep(3 * time.Second)
 		for range 3 {
 			now, err := cl.Get(t.Context(), "k")
 			c.must(err)

@@ -8,7 +8,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -312,24 +311,18 @@ func testLeaseRangeDown(t *testing.T, seed uint64) {
 	}
 }
 
-// TestLeaseSplitsAwaitUpgrade: until the upgrade is finished, neither placement nor an operator splits the leases.
-// Then placement splits by their number, and merges once they have expired.
-func TestLeaseSplitsAwaitUpgrade(t *testing.T) { seeds(t, testLeaseSplitsAwaitUpgrade) }
+// TestLeaseRangeSplitsByCount: placement splits the leases by their number, and merges once they have expired.
+func TestLeaseRangeSplitsByCount(t *testing.T) { seeds(t, testLeaseRangeSplitsByCount) }
 
-func testLeaseSplitsAwaitUpgrade(t *testing.T, seed uint64) {
+func testLeaseRangeSplitsByCount(t *testing.T, seed uint64) {
 	c := New(t, Options{Seed: seed, Configure: func(_ int, cfg *node.Config) {
 		cfg.Balance.SplitLoad, cfg.Balance.MergeAfter = 50, 5*time.Second
 	}})
-	c.unfinishUpgrade()
 	n := c.Node(1)
 	for range 200 {
 		c.must(errorOf(n.Lease().LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 120})))
 		time.Sleep(40 * time.Millisecond) // too slow for a split by load
 	}
-	if err := splitLeases(n, 1<<62); err == nil || !strings.Contains(err.Error(), "finish-upgrade") {
-		t.Errorf("split during the upgrade: %v", err)
-	}
-	time.Sleep(5 * time.Second)
 	count := func(want int) func() error {
 		return func() error {
 			if ds := leaseRanges(n); len(ds) != want {
@@ -338,8 +331,6 @@ func testLeaseSplitsAwaitUpgrade(t *testing.T, seed uint64) {
 			return nil
 		}
 	}
-	c.must(count(1)())
-	c.must(errorOf(n.Process().Admin().FinishUpgrade(t.Context(), &pontoonpb.FinishUpgrade{})))
 	c.Eventually(75*time.Second, "a split", count(2)) // idle ranges are reported once a minute
 	time.Sleep(15 * time.Second)
 	c.must(count(2)())

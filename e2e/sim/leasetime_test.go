@@ -106,7 +106,6 @@ func testLeaseTimeSurvivesPlannedMoves(t *testing.T, seed uint64) {
 }
 
 // TestLeaseCheckpoints: after a failure, a TTL continues from its checkpoint, unless the lease was renewed since.
-// There are no checkpoints until the upgrade is finished.
 func TestLeaseCheckpoints(t *testing.T) { seeds(t, testLeaseCheckpoints) }
 
 func testLeaseCheckpoints(t *testing.T, seed uint64) {
@@ -114,7 +113,6 @@ func testLeaseCheckpoints(t *testing.T, seed uint64) {
 	c := New(t, Options{Seed: seed, Nodes: 5, Drift: -1, Configure: func(_ int, cfg *node.Config) {
 		cfg.LeaseCheckpointInterval = interval * time.Second
 	}})
-	c.unfinishUpgrade()
 	failLeader := func() {
 		leader := c.Leader(ids.SystemRange)
 		c.PowerOff(leader)
@@ -123,16 +121,6 @@ func testLeaseCheckpoints(t *testing.T, seed uint64) {
 	}
 	c.grantWithKey(abandoned, ttl)
 	c.grantWithKey(renewed, ttl)
-	time.Sleep(2 * interval * time.Second)
-	failed := time.Now()
-	failLeader()
-	restarted := func() int64 { return ttl - int64(time.Since(failed)/time.Second) - 1 }
-	if got := c.remaining(abandoned); got < restarted() {
-		t.Fatalf("during the upgrade, %d s are left, want the full TTL", got)
-	}
-	c.Eventually(time.Minute, "the upgrade is finished", func() error {
-		return errorOf(c.Node(1).Process().Admin().FinishUpgrade(t.Context(), &pontoonpb.FinishUpgrade{}))
-	})
 	time.Sleep(4 * interval * time.Second)
 
 	stream, err := c.Node(5).KeepAlive(t.Context())
@@ -140,8 +128,9 @@ func testLeaseCheckpoints(t *testing.T, seed uint64) {
 	c.must(stream.Send(&pb.LeaseKeepAliveRequest{ID: renewed}))
 	c.must(errorOf(stream.Recv()))
 	before := c.remaining(abandoned)
-	failed = time.Now()
+	failed := time.Now()
 	failLeader()
+	restarted := func() int64 { return ttl - int64(time.Since(failed)/time.Second) - 1 }
 	if got := c.remaining(abandoned); got < restarted()-(ttl-before) || got > before+interval+2 {
 		t.Errorf("%d s were left before the failure, and %d after it", before, got)
 	}

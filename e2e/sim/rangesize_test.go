@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -80,8 +79,8 @@ func TestRangesSplitOnDemand(t *testing.T) {
 	})
 }
 
-// TestRangesMergeAfterUpgrade: sizes stay fixed until the upgrade is finished. Then the ranges merge without waiting for
-// mergeAfter, also under a new placement leader.
+// TestRangesMergeAfterUpgrade: the ranges of a release with fixed sizes merge without waiting for mergeAfter, also
+// under a new placement leader.
 func TestRangesMergeAfterUpgrade(t *testing.T) {
 	scaleRanges(t)
 	bubble(t, func(t *testing.T) {
@@ -102,11 +101,6 @@ func TestRangesMergeAfterUpgrade(t *testing.T) {
 		c.Eventually(time.Minute, "the range splits", between(5, 100))
 		fixedSize.Store(0)
 		c.unfinishUpgrade()
-		c.always(20*time.Second, "the ranges stay", between(5, 100))
-		c.Eventually(time.Minute, "finish-upgrade", func() error {
-			_, err := c.Node(1).Process().Admin().FinishUpgrade(auth.AsNode(t.Context()), &pontoonpb.FinishUpgrade{})
-			return err
-		})
 		c.Transfer(ids.PlacementRange, c.Sequencer()%3+1)
 		c.Eventually(time.Minute, "the ranges merge", between(1, 1))
 	})

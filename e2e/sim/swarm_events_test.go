@@ -91,8 +91,8 @@ func (c *Cluster) destroy(lost []ids.NodeID) bool {
 // isOld reports whether a node has yet to restart for the upgrade.
 func (s *swarm) isOld(i int) bool { return !s.upgraded.Load() && (s.opt.Seed>>i)&1 == 0 }
 
-// unfinishUpgrade puts a new cluster into the state of one that an earlier release created, in which all
-// features that need finish-upgrade are off.
+// unfinishUpgrade restarts a new cluster with the data of the first release, which has no features. The leader enables
+// the baseline, and the others stay off until finish-upgrade.
 func (c *Cluster) unfinishUpgrade() {
 	time.Sleep(time.Second) // until every placement replica has applied the features
 	for _, n := range c.all() {

@@ -79,7 +79,7 @@ func (r *swarmRun) prepareOutage(loads *sideLoads) (v reachable, apps []*applica
 		r.placeApplications(v)
 		apps = r.newApplications(v, loads)
 	}
-	if finalized && r.on["leases"] {
+	if r.on["leases"] {
 		<-sweep
 		swept = ranges
 	}
@@ -220,7 +220,7 @@ func (r *swarmRun) drawOutage(key string) reachable {
 	return oneOf(r.rng, r.c.without(r.likelyCoordinator()), majority(oneOf(r.rng, ranges[1:]...)))
 }
 
-// finalize finishes a pending upgrade, which placement rules and the sweep need. It returns false while old nodes run.
+// finalize finishes a pending upgrade, which strict placement rules need. It returns false while old nodes run.
 func (r *swarmRun) finalize() bool {
 	if r.upgraded.Load() {
 		r.expect(repairedWithin, "the upgrade is finalized", func(ctx context.Context) error { return r.finishUpgrade(ctx, r.anyNode()) })

@@ -187,9 +187,9 @@ func (s *swarm) drawEpisodes(rng *rand.Rand) {
 func (s *swarm) allows(feature string) bool {
 	switch feature {
 	case "upgrade":
-		return !s.on["auth"] // auth needs a finished upgrade
-	case "quotas", "rules", "backups", "adoption":
-		return !s.on["upgrade"] // so do these
+		return !s.on["auth"] // its tenants are retired, which needs a finished upgrade
+	case "rules":
+		return !s.on["upgrade"] // so do strict rules
 	case "lease-ranges", "checkpoints", "no-sequencer":
 		return s.on["leases"]
 	case "lost-anchor":

@@ -20,65 +20,19 @@ import (
 //
 // The first leader of a new cluster puts all features of its release in force (IsNew).
 //
-// Nodes older than 0.8.0 are rejected as peers, but the features that they lack are still gated: after a full
-// restart their logs have to apply with the same results, and an operator who attempts a rolling upgrade has to
-// be able to go back.
+// The features of the release before the previous one are the baseline (baseline.go), which request paths assume.
 //
 // Decisions depend on the record of the features in force, and never on Node.Features: a replica of an
 // earlier release drops that field, so replicas may differ there until the upgrade is finished.
 
 // The features, by the names that nodes register. A name must never be changed or removed.
 const (
-	FeatureAuth     = "auth"
-	FeatureHolds    = "holds"
-	FeatureLeaders  = "leaders"
-	FeatureLearners = "learners"
-	FeatureReplaced = "replaced"
-
-	FeatureBlobFiles    = "blob-files"
-	FeatureEarlyEntries = "early-entries"
-	FeatureEarlyRevoke  = "early-revoke"
-	FeatureTxnBatches   = "txn-batches"
-
-	FeatureLeaseBatches  = "lease-batches"
-	FeatureLeaseRanges   = "lease-ranges"
-	FeatureTxnShortLists = "txn-short-lists"
-
-	FeatureRules           = "rules"
-	FeatureManualPlacement = "manual-placement"
-
-	FeatureViewer = "viewer"
-
-	FeatureLeaseLocks       = "lease-locks"
-	FeatureLeaseCheckpoints = "lease-checkpoints"
-
-	FeatureLeaseNarrowing = "lease-narrowing"
-	FeatureVersionLinks   = "version-links"
-
-	FeatureTenantQuotas = "tenant-quotas"
-
 	FeatureDiskChecks = "disk-checks"
 
-	FeatureNamespaces  = "namespaces"
-	FeatureLeaseOwners = "lease-owners"
-	FeatureFences      = "fences"
-
-	FeatureTxnDecisions = "txn-decisions"
-	FeatureMemberList   = "member-list"
-	FeatureTenants      = "tenants"
-
-	FeatureFencingTokens = "fencing-tokens"
-
-	FeatureSplitOnDemand  = "split-on-demand"
-	FeatureDeletedTenants = "deleted-tenants"
-
-	FeatureSmallBlobs = "small-blobs"
-
-	FeatureStrictRules     = "strict-rules"
-	FeatureRetiredNames    = "retired-names"
-	FeatureDeletionReserve = "deletion-reserve"
-	FeatureOperator        = "operator"
-
+	FeatureStrictRules       = "strict-rules"
+	FeatureRetiredNames      = "retired-names"
+	FeatureDeletionReserve   = "deletion-reserve"
+	FeatureOperator          = "operator"
 	FeatureReservedSequencer = "reserved-sequencer"
 )
 
@@ -87,75 +41,11 @@ type feature struct {
 	what string // description for operators
 }
 
-// features has everything that must wait for the end of an upgrade to this release.
-var features = []feature{
-	// An earlier release serves any client without checking its permissions. Its replicas of the catalog ignore the
-	// command, and so diverge from the others. And it cannot open a data directory with a record of users or roles.
-	{FeatureAuth, "users and roles"},
-	// An earlier release opens a data directory with holds, but ignores their commands, and drops the holds when it
-	// writes BookCounters. So its replicas would diverge, and after a leader change, history that a backup still needs
-	// might be removed. Without holds, backups rely on Config.Retention.
-	{FeatureHolds, "history holds for backups"},
-	// An earlier release stores the setting that says whether leaders are spread, but ignores it: its nodes would move
-	// the leaders back to the sequencer's node.
-	{FeatureLeaders, "spreading leaders under load"},
-	// An earlier release takes a learner for a full member, and gives it votes.
-	{FeatureLearners, "learners"},
-	// An earlier release cannot read the record of a version that has replaced another one of its revision.
-	{FeatureReplaced, "all versions of a key that one transaction puts and deletes"},
-	// An earlier release neither checks blob files nor frees their space, and refuses the format version.
-	{FeatureBlobFiles, "separate storage of large values"},
-	// An earlier release drops an append whose entries are not proven yet, and would get each entry only when it is
-	// sent again.
-	{FeatureEarlyEntries, "writes in one round trip"},
-	// An earlier release shows a lease as alive until its record is dropped.
-	{FeatureEarlyRevoke, "faster lease revocation"},
-	// An earlier release would write all transactions of a batch at the revision of the first.
-	{FeatureTxnBatches, "batching of cross-range transactions"},
-	// An earlier release rejects the request.
-	{FeatureLeaseBatches, "batching of lease grants and registrations"},
-	// An earlier release cannot name lease ranges, and would merge them whatever the number of their leases.
-	{FeatureLeaseRanges, "splitting of lease ranges"},
-	// An earlier release expects each lock record to list all participants of its transaction.
-	{FeatureTxnShortLists, "smaller lock records"},
-	// A placement leader of an earlier release ignores rules, and would remove the replicas that they add.
-	{FeatureRules, "placement rules"},
-	// An earlier release drops the new fields of jobs, and would take a change of labels for one of the node's state.
-	{FeatureManualPlacement, "pins, scattering, merges that move replicas and online label changes"},
-	// A replica of an earlier release rejects the grant, and so would differ from the others.
-	{FeatureViewer, "the viewer role"},
-	// An earlier release cannot complete a large revocation if other keys of its span have newer versions.
-	{FeatureLeaseLocks, "writes during the revocation of a large lease"},
-	// An earlier release would renew a lease and leave its checkpoint, so the next leader would expire it early.
-	{FeatureLeaseCheckpoints, "lease checkpoints"},
-	// A range recovery by an earlier release finds leased keys through their registrations, which narrowing removes.
-	{FeatureLeaseNarrowing, "narrowing of leases to the ranges of their keys"},
-	// An earlier release cannot read a record that names its predecessor, and refuses the format version.
-	{FeatureVersionLinks, "faster garbage collection"},
-	// An earlier release would silently ignore them.
-	{FeatureTenantQuotas, "read and connection quotas, and more than 1,000 quotas"},
-	// 0.4.0 neither advances a disk's mark nor honors a refusal, and would serve from a replica whose table is damaged.
+// gated has the features that wait for the end of an upgrade.
+var gated = []feature{
+	// This one is older than the baseline, but is also evidence: it shows that an operator has seen every node run with
+	// marks, which 0.4.0 did not write. Without it, salvage allows for restored disks that no mark reveals.
 	{FeatureDiskChecks, "refusal of rolled-back and copied disks, and repair of damaged tables"},
-	// 0.4.0 would serve a user's requests without adding its prefix.
-	{FeatureNamespaces, "namespaces"},
-	// 0.4.0 would drop a lease's owner, and ignore the quota.
-	{FeatureLeaseOwners, "lease owners and lease quotas"},
-	// 0.4.0 would accept writes to a prefix that has moved to another cluster.
-	{FeatureFences, "being the source of pontoon adopt cut --stop-source"},
-	// 0.5.0 cannot read outcomes in the catalog or staged values, and its sequencer would not check volatile locks.
-	{FeatureTxnDecisions, "cheaper cross-range transactions"},
-	// 0.5.0 passes on no member list, so the other nodes have to poll the catalog.
-	{FeatureMemberList, "member lists without polling"},
-	// 0.5.0 cannot read their records, and would show a tenant the history of its predecessor.
-	{FeatureTenants, "tenants"},
-	// A replica of 0.5.0 would apply a change of a setting that the others reject.
-	{FeatureFencingTokens, "fencing of stalled adopt commands"},
-	// 0.6.0 would split large ranges again, and may never finish copying or checking one.
-	{FeatureSplitOnDemand, "automatic range sizes"},
-	// 0.6.0 cannot read the record of deleted names, accepts their certificates, and infers differently when a tenant ends.
-	{FeatureDeletedTenants, "rejection of deleted tenants' certificates"},
-	// 0.7.0 can read such blob files, but would let their garbage fill a disk or a quota.
-	{FeatureSmallBlobs, "cheaper overwrites of small values"},
 	// A replica of 0.8.0 rejects the grant, and so would differ from the others.
 	{FeatureOperator, "the operator role"},
 	// 0.8.0 would put replicas on excluded nodes, and its replicas reject a batch of rules that has the field.
@@ -168,19 +58,15 @@ var features = []feature{
 	{FeatureReservedSequencer, "reserving a node for the sequencer under load"},
 }
 
-// The following is not gated, so an earlier release may find it in its data and in messages:
-//
-//   - Quotas, schedules of backups and their requests are settings. An earlier release keeps all settings,
-//     and does nothing with these. So its nodes do not enforce quotas, and make no backups.
-//   - Jobs that move a replica are those of the earlier release.
-//   - New fields of messages are ignored. Each has a meaning for 0, which is that of the earlier release. New
-//     methods between nodes get an error, and every caller has another way.
-//   - The audit log, and files of snapshots, are in directories of their own.
+// features has all features of this release.
+var features = slices.Concat(baseline, gated)
 
 // Features returns the names of this release's features, for Node.Features.
-func Features() []string {
-	names := make([]string, len(features))
-	for i, f := range features {
+func Features() []string { return namesOf(features) }
+
+func namesOf(list []feature) []string {
+	names := make([]string, len(list))
+	for i, f := range list {
 		names[i] = f.name
 	}
 	return names

@@ -21,7 +21,13 @@ const (
 	Leaders     = "leaders"     // a LeadersChoice
 	Shares      = "shares"      // the nodes that get fewer replicas than their disks imply; only the placement leader reads it
 	Staging     = "staging"     // the space that nodes have for snapshots; only the placement leader reads it
+
+	// KubernetesMembers is Published once the list of members may have been published to Kubernetes.
+	KubernetesMembers = "kubernetes-members"
 )
+
+// Published is the value of KubernetesMembers.
+const Published = "published"
 
 // FollowMembers is the value of Replication with which the replication factor follows the number of members.
 const FollowMembers = "members"

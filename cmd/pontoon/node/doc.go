@@ -33,7 +33,8 @@
 //  2. Start opens the client listeners and serves health probes. If the node bootstraps a cluster with others,
 //     it first checks that none of them has data. Raft messages are held back until then.
 //  3. The Raft groups and the background loops start.
-//  4. The node registers in the catalog. Then clients are served, and Ready is closed.
+//  4. The node registers in the catalog, and checks that the cluster has the baseline of features. Then clients
+//     are served, and Ready is closed.
 //  5. Close stops the background loops and finishes client requests. Then it transfers leaders and
 //     releases the sequencer. Last, it stops the services from the top down and closes the engines.
 //

@@ -344,6 +344,7 @@ func (n *Node) openRanges() (err error) {
 		AcceptSnapshot:    func(s storage.RangeState) (multiraft.StateMachine, error) { return n.ranges.Accept(s) },
 		Displace:          func(d *ids.Descriptor) ([]ids.RangeID, error) { return n.ranges.Displace(d) },
 		OnRemoved:         func(r ids.RangeID, replica ids.ReplicaID) { n.ranges.Removed(r, replica) },
+		Unready:           func(ids.RangeID) bool { return n.registrar.gate.LacksBaseline() },
 		OnStuck:           n.exitOnStall,
 		Problems:          &n.problems,
 		HeartbeatInterval: c.HeartbeatInterval, ElectionTimeout: c.ElectionTimeout, Seed: c.Seed,

@@ -26,14 +26,18 @@ func (r *registrar) admitClients(ctx context.Context) {
 		n.fail(err)
 		return
 	}
+	cfg := readiness.Config{
+		Self: n.id.Node, Start: start, Placement: n.client, Problems: &n.problems, Logger: n.log,
+		Node: gatedNode{self: n.id.Node, hosts: replicaHosts(n), agent: n.agent, client: n.frontend.client},
+	}
+	if !r.gate.AwaitBaseline(ctx, cfg) {
+		return
+	}
 	if start != readiness.NewMember {
 		close(n.ready)
 	}
 	r.logAdvice(ctx)
-	ready := r.gate.Await(ctx, readiness.Config{
-		Self: n.id.Node, Start: start, Placement: n.client, Problems: &n.problems, Logger: n.log,
-		Node: gatedNode{self: n.id.Node, hosts: replicaHosts(n), agent: n.agent, client: n.frontend.client},
-	})
+	ready := r.gate.Await(ctx, cfg)
 	if !ready || start == readiness.Ordinary {
 		return
 	}
@@ -84,3 +88,5 @@ func (g gatedNode) PeerReplicas(ctx context.Context, peer ids.NodeID, ranges []u
 	}
 	return resp.Replicas, nil
 }
+
+func (g gatedNode) HandOver() { g.agent.HandOver() }
