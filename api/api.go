@@ -117,8 +117,6 @@ type PlacementAdmin interface {
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
 	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
-	// CheckLeaseSplit fails unless all nodes support several lease ranges.
-	CheckLeaseSplit(ctx context.Context) error
 	// PutJob records a job, which placement then executes. Kind "move" has Range, From and To.
 	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
 	EndJob(ctx context.Context, id uint64) error
@@ -217,6 +215,4 @@ type Deps struct {
 
 	// CaughtUp fails until the node is first ready after its start.
 	CaughtUp Checker
-	// LeaseOwners fails with FailedPrecondition unless all nodes keep the owners of leases.
-	LeaseOwners Checker
 }

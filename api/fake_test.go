@@ -102,16 +102,15 @@ func (n *fakeNode) newDeps(t testing.TB) Deps {
 			Self: n.ID, Nodes: func() []ids.NodeID { return nil }, Wall: time.Now, Monotonic: clock.Machine{},
 		}),
 		Locks: fakeLocks{}, Process: fakeProcess{n.ID},
-		CaughtUp: fixedCheck{}, LeaseOwners: fixedCheck{errNotUpgraded},
+		CaughtUp: fixedCheck{},
 	}
 }
 
 func newLeases(t testing.TB, client *router.Client) *lease.Service {
-	off := func() bool { return false }
 	leases, err := lease.New(lease.Config{
-		EarlyRevoke: off, Batches: off, NarrowLocks: off, MayCheckpoint: off, Breakers: client.Breakers(),
-		Cover:   func(ids.Span) ids.Span { return ids.UserSpace },
-		Expired: func(int64, ids.Revision, error) {},
+		Breakers: client.Breakers(),
+		Cover:    func(ids.Span) ids.Span { return ids.UserSpace },
+		Expired:  func(int64, ids.Revision, error) {},
 	}, fakeLeases{}, fakeLeases{})
 	if err != nil {
 		t.Fatal(err)
@@ -282,10 +281,7 @@ func (fakeStore) SizeLimit() int64              { return 0 }
 func (fakeStore) SpanBytes(ids.Span) int64      { return 0 }
 func (fakeStore) MeasureSpan(ids.Span) int64    { return 0 }
 
-var (
-	errFake        = status.Error(codes.Unimplemented, "fake: not implemented")
-	errNotUpgraded = status.Error(codes.FailedPrecondition, "fake: the upgrade is not finished")
-)
+var errFake = status.Error(codes.Unimplemented, "fake: not implemented")
 
 type fakeDirectory struct{ *clienttest.Cluster }
 
@@ -323,11 +319,10 @@ func (noBackup) Hash(context.Context, ids.Revision) (backup.Hash, error) {
 	return backup.Hash{}, errFake
 }
 
-// noTenants is the placement group of a cluster that does not support tenants yet.
+// noTenants is the placement group of a cluster without tenants.
 type noTenants struct{ tenancy.Placement }
 
-func (noTenants) Ready(context.Context) error { return errNotUpgraded }
-func (noTenants) FloorsVersion() uint64       { return 0 }
+func (noTenants) FloorsVersion() uint64 { return 0 }
 
 func (noTenants) Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	return &pontoonpb.PlanReply{}, nil

@@ -23,48 +23,23 @@ type leaseOwnerServer struct {
 	leases leaseServer
 }
 
-// checkLeaseOwners fails until the upgrade from 0.4.0, which drops owners and ignores filters, is finished.
-func (svc *Services) checkLeaseOwners(ctx context.Context) error {
-	err := svc.leaseOwners(ctx)
-	if err != nil && status.Code(err) != codes.FailedPrecondition {
-		return svc.clusterError(ctx, err)
-	}
-	return err
-}
-
-// ownerOfGrant returns the owner of the lease that the caller grants. It is empty until the upgrade is finished.
-func (s *leaseServer) ownerOfGrant(ctx context.Context) (leaseowner.Owner, error) {
+// ownerOfGrant returns the owner of the lease that the caller grants.
+func ownerOfGrant(ctx context.Context) leaseowner.Owner {
 	c := guard.CallerOf(ctx)
-	owner := leaseowner.Owner{User: c.User, Namespace: string(c.Namespace)}
-	if c.User == "" || len(c.Namespace) > 0 { // a namespace proves that the upgrade is finished
-		return owner, nil
-	}
-	err := s.svc.checkLeaseOwners(ctx)
-	if status.Code(err) == codes.FailedPrecondition {
-		return leaseowner.Owner{}, nil
-	}
-	return owner, err
+	return leaseowner.Owner{User: c.User, Namespace: string(c.Namespace)}
 }
 
-// usable returns an error if a request has an owner or a filter that the cluster cannot handle.
-func (s *leaseOwnerServer) usable(ctx context.Context, m proto.Message) error {
-	switch size := proto.Size(m); {
-	case size == 0:
-		return nil
-	case size > ownerBytesMax:
+// checkOwnerSize rejects an owner, or a filter of owners, that is too large.
+func checkOwnerSize(m proto.Message) error {
+	if size := proto.Size(m); size > ownerBytesMax {
 		return status.Errorf(codes.InvalidArgument, "pontoon: invalid lease owner of %d bytes: expected at most %d", size, ownerBytesMax)
 	}
-	svc := s.leases.svc
-	err := svc.checkLeaseOwners(ctx)
-	if err != nil && svc.tenants.Ready(ctx) == nil {
-		return nil // the upgrade has just been finished, and this node has yet to hear of it
-	}
-	return err
+	return nil
 }
 
 // GrantOwned implements pontoonpb.LeaseOwnersServer.
 func (s *leaseOwnerServer) GrantOwned(ctx context.Context, r *pontoonpb.OwnedLease) (*pontoonpb.OwnedLease, error) {
-	if err := s.usable(ctx, r.Owner); err != nil {
+	if err := checkOwnerSize(r.Owner); err != nil {
 		return nil, err
 	}
 	g, err := s.leases.grant(ctx, leaseowner.FromProto(r.Owner), &pb.LeaseGrantRequest{ID: r.Id, TTL: r.Ttl})
@@ -76,7 +51,7 @@ func (s *leaseOwnerServer) GrantOwned(ctx context.Context, r *pontoonpb.OwnedLea
 
 // ListOwned implements pontoonpb.LeaseOwnersServer.
 func (s *leaseOwnerServer) ListOwned(ctx context.Context, r *pontoonpb.ListOwnedRequest) (_ *pontoonpb.ListOwnedResponse, err error) {
-	if err := s.usable(ctx, r.Filter); err != nil {
+	if err := checkOwnerSize(r.Filter); err != nil {
 		return nil, err
 	}
 	ctx, leases, end, err := s.leases.begin(leaseowner.WithFilter(ctx, r.Filter), 0, inflight.Scan)
@@ -97,7 +72,7 @@ func (s *leaseOwnerServer) ListOwned(ctx context.Context, r *pontoonpb.ListOwned
 
 // RevokeOwned implements pontoonpb.LeaseOwnersServer.
 func (s *leaseOwnerServer) RevokeOwned(ctx context.Context, r *pontoonpb.RevokeOwnedRequest) (*pontoonpb.RevokeOwnedResponse, error) {
-	if err := s.usable(ctx, r.Filter); err != nil {
+	if err := checkOwnerSize(r.Filter); err != nil {
 		return nil, err
 	}
 	resp, err := s.leases.LeaseRevoke(leaseowner.WithFilter(ctx, r.Filter), &pb.LeaseRevokeRequest{ID: r.Id})

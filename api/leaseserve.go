@@ -61,11 +61,7 @@ func (s *leaseServer) begin(
 
 // LeaseGrant implements etcdserverpb.LeaseServer.
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	owner, err := s.ownerOfGrant(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return s.grant(ctx, owner, r)
+	return s.grant(ctx, ownerOfGrant(ctx), r)
 }
 
 func (s *leaseServer) grant(ctx context.Context, owner leaseowner.Owner, r *pb.LeaseGrantRequest) (_ *pb.LeaseGrantResponse, err error) {

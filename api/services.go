@@ -65,9 +65,8 @@ type Services struct {
 		sync.Mutex
 		said map[ids.NodeID]time.Time // when a node last reported that it is full
 	}
-	served        *tasks.Group                // the status of this node's replicas, for other nodes
-	leaseOwners   func(context.Context) error // see Deps
-	streams       *tasks.Group                // receivers of streams that keep leases alive
+	served        *tasks.Group // the status of this node's replicas, for other nodes
+	streams       *tasks.Group // receivers of streams that keep leases alive
 	renewalChecks *keepalive.Checks
 	shutdown      context.Context // ends when the node shuts down
 	endCalls      context.CancelFunc
@@ -115,7 +114,6 @@ func New(cfg Config, deps Deps) (*Services, error) {
 		Client: guard.Address, User: svc.competingUser, Memory: svc.memory, Registerer: cfg.Registerer,
 	})
 	svc.caughtUp = deps.CaughtUp.Check
-	svc.leaseOwners = deps.LeaseOwners.Check
 	svc.sizes.least = 2 * int64(cfg.FirstReadBytes)
 	svc.sizes.span = deps.Store.SpanBytes
 	svc.watch = deps.Watch.Server(svc.WatchHeader)

@@ -82,8 +82,6 @@ func (f *fakePlacement) Judge(context.Context, pontoonpb.AdminServer, *pontoonpb
 	return &pontoonpb.PlanReply{Verdict: &pontoonpb.NodeVerdict{Refusal: f.refusal}}, f.err
 }
 
-func (f *fakePlacement) CheckLeaseSplit(context.Context) error { return f.err }
-
 func (f *fakePlacement) Recovery() pontoonpb.RecoveryServer {
 	return pontoonpb.UnimplementedRecoveryServer{}
 }
@@ -205,12 +203,10 @@ func TestRangeMergeAndTransfer(t *testing.T) {
 		t.Errorf("node %v leads range 4, want 3", l)
 	}
 
-	// Ranges 3 and 4 are on different nodes, and this placement has no jobs that could align them.
-	for _, align := range []bool{false, true} {
-		_, err := admin.RangeMerge(ctx, &pontoonpb.RangeMergeRequest{RangeId: 3, Preview: true, Align: align})
-		if status.Code(err) != codes.FailedPrecondition {
-			t.Errorf("preview of a merge that cannot succeed: %v", err)
-		}
+	// Ranges 3 and 4 are on different nodes.
+	_, err := admin.RangeMerge(ctx, &pontoonpb.RangeMergeRequest{RangeId: 3, Preview: true})
+	if status.Code(err) != codes.FailedPrecondition {
+		t.Errorf("preview of a merge that cannot succeed: %v", err)
 	}
 	split, err := admin.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: []byte("c")})
 	if err != nil {

@@ -27,22 +27,13 @@ type Config struct {
 	// at a time (default 64). Neither limits revocations by clients.
 	RevokeRate        int
 	RevokeConcurrency int
-	// EarlyRevoke reports whether a revocation may be answered before its record is dropped, because no node
-	// shows a marked lease as alive.
-	EarlyRevoke func() bool
 	// Breakers are the circuit breakers that the services of a node share.
 	Breakers *breaker.Set
 	// Memory limits the lists of keys and of leases.
 	Memory *budget.Broker
-	// Batches reports whether all nodes accept several grants and registrations in one call.
-	Batches func() bool
-	// NarrowLocks reports whether all nodes can complete a revocation while other keys of its ranges are written.
-	NarrowLocks func() bool
 	// CheckpointInterval is how long a lease runs without a renewal before its remaining TTL is persisted, and
 	// between later checkpoints. 0: this node's leaders take none.
 	CheckpointInterval time.Duration
-	// MayCheckpoint reports whether all nodes know of checkpoints.
-	MayCheckpoint func() bool
 	// Cover widens a span as far as permissions are uniform: a client with permission for the given span has it for all
 	// of the result.
 	Cover func(keys ids.Span) ids.Span

@@ -31,9 +31,9 @@ func (h heldDrop) Step(
 }
 
 // holdDrop returns a service with the leases 1 and 2. Lease 1 has a key.
-func holdDrop(t *testing.T, early bool) (heldDrop, *Service) {
+func holdDrop(t *testing.T) (heldDrop, *Service) {
 	h := heldDrop{newWorld(t, nil), make(chan struct{})}
-	s, err := newService(Config{EarlyRevoke: func() bool { return early }}, h, h)
+	s, err := newService(Config{}, h, h)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +69,7 @@ func TestRevokeBeforeDrop(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				h, s := holdDrop(t, true)
+				h, s := holdDrop(t)
 				if rev, err := s.Revoke(t.Context(), 1); err != nil || rev != 2 || len(h.keys) != 0 {
 					t.Fatalf("revision %d, keys %v, error %v", rev, h.keys, err)
 				}
@@ -85,21 +85,10 @@ func TestRevokeBeforeDrop(t *testing.T) {
 	}
 }
 
-// TestRevokeAwaitsDropDuringUpgrade: nodes of an earlier release would still list the lease.
-func TestRevokeAwaitsDropDuringUpgrade(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h, s := holdDrop(t, false)
-		time.AfterFunc(2*time.Second, func() { close(h.release) })
-		if _, err := s.Revoke(t.Context(), 1); err != nil || len(h.leases) != 1 {
-			t.Errorf("%d records are left; error %v", len(h.leases), err)
-		}
-	})
-}
-
 // TestStuckRevocationAllowsBackups: a backup waits only briefly, and then includes the lease.
 func TestStuckRevocationAllowsBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h, s := holdDrop(t, true)
+		h, s := holdDrop(t)
 		if _, err := s.Revoke(t.Context(), 1); err != nil {
 			t.Fatal(err)
 		}

@@ -85,13 +85,8 @@ func (w *world) service(t *testing.T, cfg Config) *Service {
 	return s
 }
 
-// newService is New, with a fake for each dependency that cfg lacks. Features are off, and there are no permissions.
+// newService is New, with a fake for each dependency that cfg lacks. There are no permissions.
 func newService(cfg Config, records Records, revoker Revoker) (*Service, error) {
-	for _, feature := range []*func() bool{&cfg.EarlyRevoke, &cfg.Batches, &cfg.NarrowLocks, &cfg.MayCheckpoint} {
-		if *feature == nil {
-			*feature = func() bool { return false }
-		}
-	}
 	if cfg.Cover == nil {
 		cfg.Cover = func(ids.Span) ids.Span { return ids.UserSpace }
 	}

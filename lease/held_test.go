@@ -13,7 +13,9 @@ func TestRevokeIfTTL(t *testing.T) {
 		s := w.service(t, Config{})
 		expect := func(what string, ttl int64, left int) {
 			t.Helper()
-			if err := s.RevokeIfTTL(t.Context(), 1, ttl); err != nil || len(w.leases) != left {
+			err := s.RevokeIfTTL(t.Context(), 1, ttl)
+			awaitDrop()
+			if err != nil || len(w.leases) != left {
 				t.Fatalf("%s: got %v and %d leases, expected %d", what, err, len(w.leases), left)
 			}
 		}

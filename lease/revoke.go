@@ -65,9 +65,6 @@ func (s *Service) Revoke(ctx context.Context, id int64) (ids.Revision, error) {
 	return s.RevokeWithin(ctx, id, nil)
 }
 
-// NarrowLocks tells the leaders of ranges whether a large revocation may lock only the keys of its lease.
-func (s *Service) NarrowLocks() bool { return s.cfg.NarrowLocks() }
-
 // ErrChanged says that a lease may have keys for which the client's permission was not checked.
 var ErrChanged = errors.New("lease: the lease may have keys that were not checked")
 
@@ -210,21 +207,12 @@ func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.
 		return err
 	}
 	s.metrics.keys.Add(float64(deleted))
-	early := s.cfg.EarlyRevoke()
-	if early {
-		f.decide(revision, nil)
-	}
+	f.decide(revision, nil)
 	var reply pontoonpb.DropLeaseReply
 	req := &pontoonpb.DropLeaseRequest{Id: n.id, Incarnation: n.incarnation}
 	err = s.records.Step(ctx, ids.LeaseKey(n.id), pontoonpb.RangeCall_DROP_LEASE, req, &reply, true)
 	if err == nil {
 		s.metrics.ending.Observe(time.Since(begun).Seconds())
-	}
-	if deleted == 0 {
-		revision = max(revision, ids.Revision(reply.Revision))
-	}
-	if !early {
-		f.decide(revision, err)
 	}
 	return nil
 }

@@ -19,6 +19,9 @@ import (
 
 type protoMessage = proto.Message
 
+// awaitDrop waits for the removal of a lease's record, which follows the response to its revocation.
+func awaitDrop() { pass(time.Second) }
+
 func TestRevoke(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil, "m")
@@ -27,8 +30,12 @@ func TestRevoke(t *testing.T) {
 		w.attach("a", 1)
 		w.attach("z", 1)
 		rev, err := s.Revoke(t.Context(), 1)
-		if err != nil || rev != 2 || len(w.keys) != 0 || len(w.leases) != 0 {
-			t.Errorf("revision %d, %v; left are %v, %v", rev, err, w.keys, w.leases)
+		if err != nil || rev != 2 || len(w.keys) != 0 {
+			t.Errorf("revision %d, %v; left are %v", rev, err, w.keys)
+		}
+		awaitDrop()
+		if len(w.leases) != 0 {
+			t.Errorf("left are %v", w.leases)
 		}
 		if _, err := s.Revoke(t.Context(), 1); err != rpctypes.ErrGRPCLeaseNotFound {
 			t.Errorf("twice: %v", err)
@@ -62,12 +69,13 @@ func TestRevokeTwiceAtOnce(t *testing.T) {
 					errs = append(errs, err)
 					w.mu.Lock()
 					defer w.mu.Unlock()
-					if len(w.leases) != 0 || len(w.keys) != 0 {
+					if l := w.leases[1]; l != nil && !l.revoking || len(w.keys) != 0 {
 						t.Error("it is not gone")
 					}
 				})
 			}
 			wg.Wait()
+			awaitDrop()
 			if !slices.Contains(errs, nil) || !slices.Contains(errs, rpctypes.ErrGRPCLeaseNotFound) {
 				t.Errorf("%v", errs)
 			}
@@ -94,7 +102,9 @@ func TestRevokeLost(t *testing.T) {
 		}
 		grant(t, s, 1, 5)
 		w.attach("a", 1)
-		if rev, err := s.Revoke(t.Context(), 1); err != nil || rev != 2 || len(w.leases) != 0 {
+		rev, err := s.Revoke(t.Context(), 1)
+		awaitDrop()
+		if err != nil || rev != 2 || len(w.leases) != 0 {
 			t.Errorf("%d, %v", rev, err)
 		}
 		if _, err := s.Revoke(t.Context(), 1); !errors.Is(err, lost) {
@@ -179,8 +189,8 @@ func TestExpire(t *testing.T) {
 		if w.leases[3] != nil || len(s.ends.known) != 0 || len(s.ends.flights) != 0 {
 			t.Errorf("left: %v; %v, %v", w.leases, s.ends.known, s.ends.flights)
 		}
-		if r := fmt.Sprint(reported); r != "map[1:[<nil>] 3:[range 0: unavailable: x]]" {
-			t.Errorf("reported: %v; want lease 1, and the first attempt for 3", r)
+		if r := fmt.Sprint(reported); r != "map[1:[<nil>] 3:[<nil>]]" {
+			t.Errorf("reported: %v; want each lease once, when its keys are deleted", r)
 		}
 	})
 }

@@ -312,7 +312,7 @@ func TestRegister(t *testing.T) {
 		// The questions that are under way are bounded; the others fail at once.
 		var mu sync.Mutex
 		refused, answered := 0, 0
-		for range singleWritesMax + 10 {
+		for range writesMax + 10 {
 			s.Register(1, ids.UserSpace, func(_ pontoonpb.LeaseState, _ uint64, err error) {
 				mu.Lock()
 				defer mu.Unlock()
@@ -324,7 +324,7 @@ func TestRegister(t *testing.T) {
 			})
 		}
 		pass(time.Second)
-		if refused != 10 || answered != singleWritesMax {
+		if refused != 10 || answered != writesMax {
 			t.Errorf("%d refused, %d answered", refused, answered)
 		}
 		_ = s.Close()

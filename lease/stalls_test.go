@@ -122,7 +122,7 @@ func TestSlowRangeMakesProgress(t *testing.T) {
 func TestLimitsArePerLeaseRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &outage{world: newWorld(t, []int64{10}), span: ids.LeaseRecordSpan(10), until: time.Now().Add(time.Hour)}
-		s := w.service(t, Config{Batches: func() bool { return true }})
+		s := w.service(t, Config{})
 		for range renewalsMax {
 			s.KeepAlive(10, func(int64, error) {})
 		}

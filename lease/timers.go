@@ -18,9 +18,6 @@ const handoverGrace = time.Second
 // CheckpointInterval returns Config.CheckpointInterval, for the leaders of lease ranges.
 func (s *Service) CheckpointInterval() time.Duration { return s.cfg.CheckpointInterval }
 
-// MayCheckpoint tells the leaders of lease ranges whether checkpoints may be written yet.
-func (s *Service) MayCheckpoint() bool { return s.cfg.MayCheckpoint() }
-
 // HandOver delivers the timers of a leader on this node to its successor. If that fails, the TTLs restart.
 func (s *Service) HandOver(requests []*pontoonpb.LeaseTimersRequest) {
 	s.work.Run(func(closing context.Context) {

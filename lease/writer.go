@@ -85,7 +85,7 @@ func (r *writer) submit(w *write) {
 	}
 	defer r.s.work.Leave()
 	queue := r.batched
-	if !r.s.cfg.Batches() || w.regrouped > regroupsMax {
+	if w.regrouped > regroupsMax {
 		queue = r.single
 	}
 	owner, span := r.s.records.Owner(ids.LeaseKey(w.id)), w.register.GetSpan()
@@ -150,7 +150,7 @@ func (r *writer) ended(batch *[]*write, err error) {
 	}
 }
 
-// sendOne sends a write as a request of its own kind, which every release accepts.
+// sendOne sends a write as a request of its own kind.
 func (r *writer) sendOne(work context.Context, w *write) error {
 	ctx, cancel := context.WithTimeout(w.ctx, r.s.cfg.Timeout)
 	defer cancel()

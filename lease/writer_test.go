@@ -32,8 +32,6 @@ func (w *world) batch(d *ids.Descriptor, m *pontoonpb.LeaseBatchRequest) (proto.
 	return r, nil
 }
 
-func withBatches() Config { return Config{Batches: func() bool { return true }} }
-
 // grantAndRegister has clients grant and register leases concurrently, and checks that each gets its own answers.
 func grantAndRegister(t *testing.T, w *world, s *Service, clients, each int) {
 	var wg sync.WaitGroup
@@ -65,7 +63,7 @@ func TestWritesShareCalls(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, nil)
 			w.delay = delay
-			s := w.service(t, withBatches())
+			s := w.service(t, Config{})
 			grantAndRegister(t, w, s, 200, 5)
 			if n := len(w.calls); n > 100 {
 				t.Errorf("%d calls of %v for 2,000 writes", n, delay)
@@ -80,20 +78,9 @@ func TestWritesShareCalls(t *testing.T) {
 func TestFewWritesDoNotQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, begun := newWorld(t, nil), time.Now()
-		grantAndRegister(t, w, w.service(t, withBatches()), 4, 5)
+		grantAndRegister(t, w, w.service(t, Config{}), 4, 5)
 		if took := time.Since(begun); took != 10*w.delay {
 			t.Errorf("ten writes in a row took %v", took)
-		}
-	})
-}
-
-// An earlier release rejects a batch.
-func TestNoBatchesDuringUpgrade(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, nil)
-		grantAndRegister(t, w, w.service(t, Config{Batches: func() bool { return false }}), 100, 1)
-		if n := w.count(pontoonpb.RangeCall_LEASE_BATCH); n > 0 {
-			t.Errorf("%d batches", n)
 		}
 	})
 }
@@ -106,7 +93,7 @@ func (staleRoutes) Owner([]byte) ids.RangeID { return 2 }
 func TestBatchOverSplitRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, []int64{50})
-		s, err := New(withBatches(), staleRoutes{w}, w)
+		s, err := New(Config{}, staleRoutes{w}, w)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -119,7 +106,7 @@ func TestBatchOverSplitRecords(t *testing.T) {
 func TestQueuedWritesEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
-		s := w.service(t, withBatches())
+		s := w.service(t, Config{})
 		var wg sync.WaitGroup
 		burst := func(ctx context.Context) {
 			for range 100 {

@@ -70,7 +70,7 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		return
 	}
 	if set := c.GetSetNodeState(); len(set.GetLabels()) > 0 {
-		if _, err := s.relabeled(set); err != nil { // replicas of an earlier release would misread the command
+		if _, err := s.relabeled(set); err != nil { // so that invalid labels never enter the log
 			done(nil, err)
 			return
 		}

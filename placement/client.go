@@ -106,10 +106,6 @@ func (c *Client) Current() ids.Revision { return c.session.Current() }
 // Floor returns the newest compaction revision that this node has seen, or -1 before the first compaction.
 func (c *Client) Floor() ids.Revision { return c.session.Floor() }
 
-// KeepsReplaced reports whether to store versions that a later write of the same revision overwrites. It is false until
-// this node learns that all nodes can read them.
-func (c *Client) KeepsReplaced() bool { return c.session.KeepsReplaced() }
-
 // OnFloor adds a function that is called for every increase of the floor, in order. It must not block. Call OnFloor
 // before Start.
 func (c *Client) OnFloor(f func(ids.Revision)) { c.session.OnFloor(f) }

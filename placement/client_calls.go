@@ -102,9 +102,6 @@ func (c *Client) PutSetting(ctx context.Context, name string, value []byte) erro
 func (c *Client) PutSettingWithToken(ctx context.Context, name string, value []byte, token uint64) error {
 	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_PutSetting{
 		PutSetting: &pontoonpb.SettingRecord{Name: name, Value: value, FencingToken: token}}}, true)
-	if token != 0 && errors.Is(err, catalog.Unready(catalog.FeatureFencingTokens)) { // adoptions must work during an upgrade
-		return c.PutSetting(ctx, name, value)
-	}
 	return err
 }
 

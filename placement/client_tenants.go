@@ -2,7 +2,6 @@ package placement
 
 import (
 	"context"
-	"errors"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
@@ -15,26 +14,13 @@ func (c *Client) Tenancy() tenancy.Placement { return tenantCalls{c} }
 
 type tenantCalls struct{ *Client }
 
-func (c tenantCalls) Ready(ctx context.Context) error {
-	return c.RequireFeatures(ctx, catalog.FeatureTenants)
-}
-
-func (c tenantCalls) RemembersDeleted(ctx context.Context) error {
-	return c.RequireFeatures(ctx, catalog.FeatureDeletedTenants)
-}
-
 func (c tenantCalls) Retires(ctx context.Context) error {
 	return c.RequireFeatures(ctx, catalog.FeatureRetiredNames)
 }
 
 func (c tenantCalls) PutQuota(ctx context.Context, t *pontoonpb.AuthTenant, name string, value []byte) error {
-	set := &pontoonpb.SettingRecord{Name: name, Value: value}
-	// A replica of 0.6.0 would apply a change that the others reject.
-	if err := c.RemembersDeleted(ctx); err == nil {
-		set.Tenant = &pontoonpb.AuthTenant{Prefix: t.Prefix, Created: t.Created}
-	} else if !errors.Is(err, catalog.Unready(catalog.FeatureDeletedTenants)) {
-		return err
-	}
+	condition := &pontoonpb.AuthTenant{Prefix: t.Prefix, Created: t.Created}
+	set := &pontoonpb.SettingRecord{Name: name, Value: value, Tenant: condition}
 	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_PutSetting{PutSetting: set}}, true)
 	return err
 }

@@ -8,15 +8,10 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // PutHold creates or renews a hold, which keeps history on disk even if it is compacted. Once it returns, no replica is
 // told that it may remove history above the returned revision. A hold that is not renewed expires after about ttl.
-//
-// Holds are unavailable until an upgrade is finished. The result is then the compaction floor, and history that a later
-// compaction releases stays on disk for only a few minutes.
 func (c *Client) PutHold(
 	ctx context.Context,
 	id uint64,
@@ -25,15 +20,8 @@ func (c *Client) PutHold(
 ) (held ids.Revision, err error) {
 	h := catalog.HoldToProto(catalog.Hold{ID: id, TTL: ttl, Note: note})
 	r, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_PutHold{PutHold: h}}, true)
-	if noHolds(err) {
-		_, floor, err := c.Confirm(ctx)
-		return max(floor, 1), err
-	}
 	return ids.Revision(r.GetHeld()), err
 }
-
-// noHolds reports whether holds are unavailable because an upgrade is not finalized.
-func noHolds(err error) bool { return status.Code(err) == codes.FailedPrecondition }
 
 // MoveHold creates or renews a hold on history, and raises it to a revision. A new hold is never below the compaction
 // floor.
@@ -42,9 +30,6 @@ func (c *Client) MoveHold(
 ) error {
 	h := catalog.HoldToProto(catalog.Hold{ID: id, Revision: to, TTL: ttl, Note: note})
 	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_PutHold{PutHold: h}}, true)
-	if noHolds(err) {
-		return nil
-	}
 	return err
 }
 
@@ -52,9 +37,6 @@ func (c *Client) MoveHold(
 func (c *Client) EndHold(ctx context.Context, id uint64) error {
 	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_EndHold{
 		EndHold: &pontoonpb.EndHold{Id: id}}}, true)
-	if noHolds(err) {
-		return nil
-	}
 	return err
 }
 

@@ -23,20 +23,17 @@ func (s *Service) checkJob(j catalog.Job) (*pontoonpb.PlanReply, error) {
 		return nil, s.notLeader()
 	}
 	s.mu.Lock()
-	enabled, jobs := s.mu.catalog.Has(catalog.FeatureManualPlacement), len(s.mu.catalog.Jobs())
+	jobs := len(s.mu.catalog.Jobs())
 	s.mu.Unlock()
 	if jobs >= jobsMax {
 		return nil, refused("the cluster has %d jobs and pins: wait for some to end, or use pontoon job cancel", jobs)
 	}
 	undone, err := checkJob(s.cluster(), j)
-	if err != nil || undone == "" {
-		return &pontoonpb.PlanReply{MayPin: enabled}, err
+	reply := &pontoonpb.PlanReply{MayPin: true} // without it, a node of 0.9.0 would start no job
+	if undone != "" {
+		reply.Says = []string{"Warning: this will be undone, because " + undone + "."}
 	}
-	// A pin would not keep this result in place. For a merge, which needs no pin, MayPin only says that the feature
-	// that its job needs is enabled.
-	return &pontoonpb.PlanReply{
-		Says: []string{"Warning: this will be undone, because " + undone + "."}, MayPin: enabled && j.Kind == catalog.JobMerge,
-	}, nil
+	return reply, err
 }
 
 func refused(format string, args ...any) error {

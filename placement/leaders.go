@@ -75,7 +75,7 @@ func (s *Service) newChoice(h *balancer.Chooser, c *balancer.Cluster) *setting.L
 	old := choiceOf(raw)
 	choice.Reserved = choice.Reserved && s.mu.catalog.Has(catalog.FeatureReservedSequencer)
 	unchanged := old.Spread == choice.Spread && old.Overflow == choice.Overflow && old.Reserved == choice.Reserved
-	if unchanged || !s.mu.catalog.Has(catalog.FeatureLeaders) {
+	if unchanged {
 		return nil
 	}
 	return choice

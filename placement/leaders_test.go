@@ -35,14 +35,9 @@ func TestLeadersBeforeUpgrade(t *testing.T) {
 		}
 		return out
 	}
-	if c := choose(); c != nil {
-		t.Errorf("before the end of the upgrade: %v", c)
-	}
-	s.mu.catalog.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_FinishUpgrade{
-		FinishUpgrade: &pontoonpb.FinishUpgrade{Features: catalog.Features()}}})
 	c := choose()
 	if c == nil || !c.Spread || c.Why == "" {
-		t.Fatalf("after the upgrade: %v", c)
+		t.Fatalf("with a saturated node: %v", c)
 	}
 	value, err := json.Marshal(c)
 	if err != nil {
@@ -125,7 +120,7 @@ func TestReservationBeforeUpgrade(t *testing.T) {
 		}
 		return s.cluster().Settings
 	}
-	finishUpgrade(catalog.FeatureLeaders)
+	finishUpgrade(catalog.Baseline()...)
 	if set := lead(1); set.LeaderPolicy != balancer.LeadersSpread || set.Reserved {
 		t.Errorf("before the end of the upgrade: %+v", set)
 	}

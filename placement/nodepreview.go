@@ -13,7 +13,7 @@ import (
 
 // relabeled returns a node's record with a change of its labels applied.
 func (s *Service) relabeled(set *pontoonpb.SetNodeState) (catalog.Node, error) {
-	if !s.leads() { // a follower may not know yet that the upgrade is finished
+	if !s.leads() { // a follower's catalog may be stale
 		return catalog.Node{}, s.notLeader()
 	}
 	s.mu.Lock()

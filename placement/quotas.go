@@ -53,12 +53,6 @@ type listedQuota struct {
 	implicit bool
 }
 
-// needsTenantQuotas reports whether a new quota is one more than 0.3.0 enforces.
-func needsTenantQuotas(set *pontoonpb.SettingRecord, stored map[string][]byte) bool {
-	_, ok, _ := quota.Parse(set.GetName(), set.GetValue())
-	return ok && len(stored[set.GetName()]) == 0 && quota.Count(stored) >= quota.MaxBeforeUpgrade
-}
-
 // follow reads the settings and the tenants, if they have changed. It returns the settings that cannot be read.
 func (q *quotas) follow(k *catalog.Catalog) (bad []error) {
 	if q.states != nil && q.version == k.SettingsVersion() && q.users == k.Auth().Version() {

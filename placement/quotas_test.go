@@ -259,20 +259,3 @@ func TestOnlyUsedQuotasTravel(t *testing.T) {
 	c.set(quota.Limits{Keys: 1})
 	exchange(1, quota.Max)
 }
-
-func TestQuotasThatNeedTheUpgrade(t *testing.T) {
-	many := map[string][]byte{}
-	for i := range quota.MaxBeforeUpgrade {
-		many[fmt.Sprint("quota/user/", i)] = []byte(`{"writes":1}`)
-	}
-	for _, c := range []struct {
-		user, value string
-		want        bool
-	}{
-		{"1", `{"writes":2}`, false}, {"1", "", false}, {"new", `{"writes":2}`, true},
-	} {
-		if needsTenantQuotas(&pontoonpb.SettingRecord{Name: "quota/user/" + c.user, Value: []byte(c.value)}, many) != c.want {
-			t.Errorf("%+v", c)
-		}
-	}
-}

@@ -24,11 +24,8 @@ type AuditCopy struct {
 	Final bool
 }
 
-// Errors of Config.InheritAudit that another choice of AuditCopy.To would not avoid.
-var (
-	ErrAuditUnsupported = errors.New("its release cannot hand over audit files")
-	ErrAuditUnreadable  = errors.New("failed to read its audit files")
-)
+// ErrAuditUnreadable is an error of Config.InheritAudit that another choice of AuditCopy.To would not avoid.
+var ErrAuditUnreadable = errors.New("failed to read its audit files")
 
 // retirement is the last stage of a decommission: the leader copies the audit files of a node that has no replicas
 // left, and then removes it. If it cannot store them itself, another node does. If the leader is leaving too, it still
@@ -162,10 +159,6 @@ func (s *Service) inheritAndRemove(ctx context.Context, nodes []balancer.Node, h
 		case !s.stillEmptied(n.ID), errors.Is(err, errDecommissionCancelled):
 		case err == nil:
 			s.remove(n)
-		case errors.Is(err, ErrAuditUnsupported):
-			s.log.Warn("a node of 0.8.0 cannot hand over its audit files; they remain only in its data directory",
-				zap.Stringer("node", n.ID), zap.String("name", n.Name))
-			s.remove(n)
 		default:
 			failed = cmp.Or(failed, fmt.Errorf("%s: %w", n.Name, err))
 		}
@@ -182,7 +175,7 @@ func (s *Service) handOverAudit(ctx context.Context, from ids.NodeID, heirs []id
 			return nil
 		}
 		first = cmp.Or(first, err)
-		if errors.Is(err, ErrAuditUnsupported) || errors.Is(err, ErrAuditUnreadable) || errors.Is(err, errDecommissionCancelled) {
+		if errors.Is(err, ErrAuditUnreadable) || errors.Is(err, errDecommissionCancelled) {
 			return err
 		}
 	}

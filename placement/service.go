@@ -519,8 +519,7 @@ func (s *Service) freshLocked() sequencer.Fresh {
 	k := s.mu.catalog
 	return sequencer.Fresh{
 		Floor: k.Floor(), Keep: k.Keep(), AuthRevision: k.Auth().Fence(), AuthVersion: k.Auth().Version(),
-		SettingsVersion: k.SettingsVersion(), KeepsReplaced: k.Has(catalog.FeatureReplaced),
-		EarlyEntries: k.Has(catalog.FeatureEarlyEntries), FloorsVersion: k.FloorsVersion(),
+		SettingsVersion: k.SettingsVersion(), FloorsVersion: k.FloorsVersion(),
 	}
 }
 

@@ -37,7 +37,7 @@ func (s *Service) settings(b *catalog.Catalog) balancer.Settings {
 	set, _ := SettingsOf(s.cfg.Balance, raw, choice) // status reports invalid fields
 	set.Home, set.FollowMembers = s.cfg.Node, followsMembers(b)
 	set.Rules = b.Rules()
-	set.OnDemand = b.Has(catalog.FeatureSplitOnDemand) && set.SplitBytes == 0 && set.MergeBytes == 0
+	set.OnDemand = set.SplitBytes == 0 && set.MergeBytes == 0
 	return set
 }
 
@@ -51,8 +51,6 @@ func (s *Service) checkSetting(set *pontoonpb.SettingRecord) error {
 	stored := s.mu.catalog.Settings()
 	if rule.IsChange(set.GetName()) {
 		err = s.mu.catalog.CheckRule(set)
-	} else if !s.mu.catalog.Has(catalog.FeatureTenantQuotas) && needsTenantQuotas(set, stored) {
-		err = catalog.Unready(catalog.FeatureTenantQuotas)
 	}
 	s.mu.Unlock()
 	if err != nil {

@@ -54,25 +54,10 @@ func (w *pipelineWorld) slowNetwork() {
 	w.h.pipelines.Pace.Observe(2, 20*time.Millisecond)
 }
 
-// earlySequencer allows early entries.
-type earlySequencer struct{ Sequencer }
-
-func (s earlySequencer) Join(j Join) {
-	done := j.Done
-	j.Done = func(a Answer) {
-		a.EarlyEntries = true
-		done(a)
-	}
-	s.Sequencer.Join(j)
-}
-
 // TestWhenEntriesAreEarly: an entry precedes its proof only if every condition holds, and never its commit.
 func TestWhenEntriesAreEarly(t *testing.T) {
-	for _, lacks := range []string{"nothing", "the feature", "a slow network", "a registration"} {
+	for _, lacks := range []string{"nothing", "a slow network", "a registration"} {
 		w := newUnprovenWorld(t, lacks != "a registration")
-		if lacks != "the feature" {
-			w.unproven.Sequencer = earlySequencer{w.unproven.Sequencer}
-		}
 		if lacks != "a slow network" {
 			w.slowNetwork()
 		}
@@ -96,7 +81,6 @@ func TestEarlyModel(t *testing.T) {
 	for seed := range longtest.Seeds(int64(seedsOf(60, 10))) {
 		w, rng := newPipelineWorld(t, seed), rand.New(rand.NewSource(seed))
 		w.slowNetwork()
-		w.h.pipelines.Sequencer = earlySequencer{w.h.pipelines.Sequencer}
 		unproven := withoutProofs(w.h)
 		w.elect()
 		for range 400 {

@@ -231,9 +231,9 @@ func decodeEvents(engine *storage.Engine, entries []*raftpb.Entry) ([]*Event, er
 	return lasting(all), nil
 }
 
-// lasting removes the versions of a key that a later write in the same revision has overwritten. Entries contain such
-// versions until an upgrade is finished: see catalog.FeatureReplaced. The engine does not store them, so readers of
-// history do not see them either.
+// lasting removes the versions of a key that a later write in the same revision has overwritten. The log may
+// have such entries from a cluster that lacked the feature "replaced". The engine does not store these versions, so
+// readers of history do not see them either.
 func lasting(all []*Event) []*Event {
 	var replaced map[*Event]bool
 	for from, to := 0, 0; from < len(all); from = to {

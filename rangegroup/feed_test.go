@@ -248,44 +248,20 @@ func TestFeedTellsReplaced(t *testing.T) {
 		nested := &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Success: []*pb.RequestOp{op}}}
 		txn.Success = append(txn.Success, &pb.RequestOp{Request: nested})
 	}
-	for _, upgrading := range []bool{false, true} {
-		w := newFeedWorld(t, 1)
-		w.seq.upgrading = upgrading
-		w.elect()
-		w.commitSome(1)
-		s, cancel := w.subscribe()
-		defer cancel()
-		w.r.inbox.pushWrite(w.r.propose(txn, 1, func(_ proto.Message, err error) {
-			if err != nil {
-				t.Error(err)
-			}
-		}))
-		w.settle()
-		there, want := history(t, w.h, 3, w.g.commit), 2
-		if upgrading {
-			want = 1
+	w := newFeedWorld(t, 1)
+	w.elect()
+	w.commitSome(1)
+	s, cancel := w.subscribe()
+	defer cancel()
+	w.r.inbox.pushWrite(w.r.propose(txn, 1, func(_ proto.Message, err error) {
+		if err != nil {
+			t.Error(err)
 		}
-		if w.fail != "" || s.bad != "" || s.events != want || !maps.Equal(s.got, there) {
-			t.Errorf("upgrading: %v: %s%s: %d events, %v; there is %v",
-				upgrading, w.fail, s.bad, s.events, s.got, there)
-		}
-		for _, e := range w.g.log {
-			if len(e.GetData()) == 0 {
-				continue
-			}
-			_, ws, err := logentry.Decode(e.GetData())
-			if err == nil {
-				err = storage.DecodeWrites(ws, func(key []byte, v *storage.Version) error {
-					if v.Replaced && upgrading {
-						return fmt.Errorf("%s has a replaced version", key)
-					}
-					return nil
-				})
-			}
-			if err != nil {
-				t.Error(err)
-			}
-		}
+	}))
+	w.settle()
+	there := history(t, w.h, 3, w.g.commit)
+	if w.fail != "" || s.bad != "" || s.events != 2 || !maps.Equal(s.got, there) {
+		t.Errorf("%s%s: %d events, %v; there is %v", w.fail, s.bad, s.events, s.got, there)
 	}
 }
 

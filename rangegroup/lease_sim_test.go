@@ -121,18 +121,11 @@ func (w *leaseSim) sendRecord(op proto.Message, done func(proto.Message, error))
 // Expired implements Leases. Nothing expires here: the schedule ends the remaining leases.
 func (simLeases) Expired(ids.RangeID, int64, uint64, leaseowner.Owner) {}
 
-// plainLeases is the part of a lease service without narrow locks and checkpoints, whose handovers are lost.
+// plainLeases is the part of a lease service without checkpoints, whose handovers are lost.
 type plainLeases struct{}
 
-func (plainLeases) NarrowLocks() bool                        { return false }
-func (plainLeases) MayCheckpoint() bool                      { return false }
 func (plainLeases) CheckpointInterval() time.Duration        { return 0 }
 func (plainLeases) HandOver([]*pontoonpb.LeaseTimersRequest) {}
-
-// upgradedSimLeases lets large revocations lock only the keys of their lease.
-type upgradedSimLeases struct{ simLeases }
-
-func (upgradedSimLeases) NarrowLocks() bool { return true }
 
 func newLeaseSim(t *testing.T, seed uint64) *leaseSim {
 	w := &leaseSim{
@@ -145,9 +138,7 @@ func newLeaseSim(t *testing.T, seed uint64) *leaseSim {
 	w.shape = w.shapeTxn
 	for _, sr := range w.all() {
 		for _, r := range sr.replicas {
-			if r.host.pipelines.Leases = (simLeases{w: w}); seed%4 > 0 {
-				r.host.pipelines.Leases = upgradedSimLeases{simLeases{w: w}}
-			}
+			r.host.pipelines.Leases = simLeases{w: w}
 			r.host.pipelines.LeaseKeys = 1 + int(seed%3) // of five
 		}
 	}

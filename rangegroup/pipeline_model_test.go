@@ -56,8 +56,6 @@ type fakeSequencer struct {
 	asked   func() // called when Current is read; answers may come just then
 
 	sessions, standings uint64 // before the current ones
-
-	upgrading bool // from a release that cannot read replaced versions
 }
 
 func (s *fakeSequencer) Join(j Join) {
@@ -69,7 +67,6 @@ func (s *fakeSequencer) Join(j Join) {
 func (s *fakeSequencer) Known() uint64       { return s.epoch }
 func (s *fakeSequencer) Floor() ids.Revision { return -1 }
 func (s *fakeSequencer) AuthBar() uint64     { return 0 }
-func (s *fakeSequencer) KeepsReplaced() bool { return !s.upgrading }
 
 func (s *fakeSequencer) Current() ids.Revision {
 	if s.asked != nil {

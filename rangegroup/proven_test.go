@@ -65,6 +65,5 @@ type noSequencer struct{ Sequencer }
 
 func (noSequencer) Floor() ids.Revision { return 3 }
 func (noSequencer) AuthBar() uint64     { return 0 }
-func (noSequencer) KeepsReplaced() bool { return true }
 
 func (noSequencer) Pace() *pace.Meter { return nil }

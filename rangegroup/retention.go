@@ -101,9 +101,7 @@ func (c *collector) collectable(expired, settled ids.Revision) (floor ids.Revisi
 	waits := func(r *Replica) bool {
 		return r.behind(r.shared.Load(), settled) && r.raft().Role == multiraft.Leader
 	}
-	// Until an upgrade is finished, backups cannot hold history and rely on the retention time.
-	holdsKnown := c.h.keepFrom != nil && c.h.seq.KeepsReplaced()
-	if settled == expired || !holdsKnown {
+	if settled == expired || c.h.keepFrom == nil {
 		return expired, false
 	}
 	if !slices.ContainsFunc(c.h.replicas.All(), waits) {

@@ -12,7 +12,7 @@ import (
 
 // newStuckWorld returns a world in which a key of lease 7 stays locked.
 func newStuckWorld(t *testing.T) (w *leaseWorld, key *pontoonpb.KeySpan) {
-	w = newPolicyWorld(t, true)
+	w = newPolicyWorld(t)
 	w.grants(7, 1, 60)
 	w.do(3, leasePutOf("k1", 7))
 	w.mark(7, 1, false)

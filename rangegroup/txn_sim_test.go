@@ -45,7 +45,6 @@ func (n *simSeqNode) Known() uint64         { return 1 }
 func (n *simSeqNode) Current() ids.Revision { return n.seen }
 func (n *simSeqNode) Floor() ids.Revision   { return cmp.Or(n.floor, -1) }
 func (n *simSeqNode) AuthBar() uint64       { return 0 }
-func (n *simSeqNode) KeepsReplaced() bool   { return true }
 
 // exchange computes one exchange, for up to k joins.
 func (n *simSeqNode) exchange(k int) {

@@ -38,7 +38,7 @@ func (s *Service) largestBatch(candidates []*member) (anchor []byte, members, re
 			try(w.Start, func(m *member) bool { return m.needs(d.Span) })
 		}
 	}
-	if len(rest) > 0 && !first.declined && s.cfg.Decisions() {
+	if len(rest) > 0 && !first.declined {
 		try(decider.Anchor, func(m *member) bool { return !m.declined })
 	}
 	return anchor, members, rest

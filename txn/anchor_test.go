@@ -83,7 +83,6 @@ func expectOwnAnchors(t *testing.T, w *world) {
 // declineBatches gives node 1 a placement group without room, and counts the batches that are offered to it.
 func declineBatches(w *world) *atomic.Int64 {
 	offered, cfg := new(atomic.Int64), &w.nodes[1].svc.cfg
-	cfg.Decisions = func() bool { return true }
 	cfg.Decide = func(context.Context, *pontoonpb.DecideCall) (*pontoonpb.DecideReply, error) {
 		offered.Add(1)
 		return &pontoonpb.DecideReply{Outcome: pontoonpb.Outcome_OUTCOME_ABORTED}, nil
@@ -94,20 +93,17 @@ func declineBatches(w *world) *atomic.Int64 {
 // Without the placement group, transactions still share batches, but only with an anchor in a range of each.
 func TestAnchorIsInEachMember(t *testing.T) {
 	const clients, each = 40, 3
-	for _, upgraded := range []bool{false, true} {
-		steps := loaded(t, 5*time.Millisecond, func(t *testing.T, w *world) {
-			if rangePerLetter(w); upgraded {
-				declineBatches(w)
-			}
-			expectOwnAnchors(t, w)
-			putInRanges(t, w, clients, each, func(int) string {
-				i := w.roll(len(letters))
-				return string([]byte{letters[i], letters[(i+1+w.roll(len(letters)-1))%len(letters)]})
-			})
+	steps := loaded(t, 5*time.Millisecond, func(t *testing.T, w *world) {
+		rangePerLetter(w)
+		declineBatches(w)
+		expectOwnAnchors(t, w)
+		putInRanges(t, w, clients, each, func(int) string {
+			i := w.roll(len(letters))
+			return string([]byte{letters[i], letters[(i+1+w.roll(len(letters)-1))%len(letters)]})
 		})
-		if n := steps[pontoonpb.RangeCall_COMMIT]; n > clients*each/2 {
-			t.Errorf("upgraded is %t: %d Commits for %d transactions", upgraded, n, clients*each)
-		}
+	})
+	if n := steps[pontoonpb.RangeCall_COMMIT]; n > clients*each/2 {
+		t.Errorf("%d Commits for %d transactions", n, clients*each)
 	}
 }
 
@@ -232,7 +228,7 @@ func TestBatchOutcomeIsShared(t *testing.T) {
 	}
 }
 
-// A rebuilt anchor proves only a commit. 0.6.0 reports no generation with an outcome.
+// A rebuilt anchor proves only a commit.
 func TestRebuiltAnchorProvesNoAbort(t *testing.T) {
 	const aborted, committed = pontoonpb.Outcome_OUTCOME_ABORTED, pontoonpb.Outcome_OUTCOME_COMMITTED
 	for _, c := range []struct {
@@ -240,7 +236,6 @@ func TestRebuiltAnchorProvesNoAbort(t *testing.T) {
 		said, want pontoonpb.Outcome
 	}{
 		{jump.Rebuild + 9, aborted, aborted},
-		{0, aborted, aborted},
 		{2*jump.Rebuild + 9, aborted, pontoonpb.Outcome_OUTCOME_UNKNOWN},
 		{2*jump.Rebuild + 9, committed, committed},
 	} {

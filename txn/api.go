@@ -33,13 +33,6 @@ type Config struct {
 	Gone func(ids.NodeID) bool
 	// Clock measures the age of attempts, including time during which the machine was suspended.
 	Clock clock.Clock
-	// Batches reports whether all nodes support attempts that combine several transactions.
-	Batches func() bool
-	// ShortLists reports whether all nodes accept a Prepare that lists only its own participant. The anchor always
-	// gets the full list.
-	ShortLists func() bool
-	// Decisions reports whether all nodes support volatile locks, staged values and Decide.
-	Decisions func() bool
 	// Decide sends a step to the placement group; see package decider. It retries like Net.Step.
 	Decide func(context.Context, *pontoonpb.DecideCall) (*pontoonpb.DecideReply, error)
 	// View calls fn with a linearizable view of the spans of op, and calls it again if a read fails. It returns fn's

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -249,8 +250,7 @@ func TestRetriesStallOnce(t *testing.T) {
 // Transactions that are never batched cannot take all of the hub's admission slots either.
 func TestUnbatchedForwardsAreLimited(t *testing.T) {
 	loaded(t, time.Millisecond, func(t *testing.T, w *world) {
-		s, txn := w.nodes[1].svc, putBoth("v")
-		s.cfg.Batches = func() bool { return false }
+		s, txn := w.nodes[1].svc, putBoth(strings.Repeat("v", memberWeightMax))
 		s.unbatched.Store(unbatchedForwardsMax)
 		if _, err := s.ExecuteForwarded(t.Context(), txn, eval.TxnSpans(txn), 1<<20); !ids.Retryable(err) {
 			t.Errorf("error %v, want one without effect", err)

@@ -228,7 +228,7 @@ func (a *attempt) outcomeOf(reply *pontoonpb.CommitReply) pontoonpb.Outcome {
 	if reply.Outcome == pontoonpb.Outcome_OUTCOME_UNKNOWN && (a.anchor == nil || a.anchor.volatile) && !rebuilt {
 		return pontoonpb.Outcome_OUTCOME_ABORTED
 	}
-	if reply.Outcome == pontoonpb.Outcome_OUTCOME_ABORTED && rebuilt && reply.Generation != 0 { // 0.6.0 sends none
+	if reply.Outcome == pontoonpb.Outcome_OUTCOME_ABORTED && rebuilt {
 		return pontoonpb.Outcome_OUTCOME_UNKNOWN
 	}
 	return reply.Outcome

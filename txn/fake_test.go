@@ -18,13 +18,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// newService is New, with a fake for each dependency that cfg lacks. Features are off, and no node is removed.
+// newService is New, with a fake for each dependency that cfg lacks. No node is removed.
 func newService(cfg Config, net Net, pusher Pusher) (*Service, error) {
-	for _, feature := range []*func() bool{&cfg.Batches, &cfg.ShortLists, &cfg.Decisions} {
-		if *feature == nil {
-			*feature = func() bool { return false }
-		}
-	}
 	if cfg.Clock == nil {
 		cfg.Clock = clock.NewVirtual(1, time.Hour)
 	}

@@ -63,7 +63,7 @@ func newMember(prepare context.Context, t *transaction) *member {
 	wide := func(s ids.Span) bool { return !s.Single() }
 	crosses := func(s ids.Span) bool { d := rangeOf(t.ranges, s.Start); return d == nil || !d.Span.Covers(s) }
 	doubtful := func(a eval.Attachment) bool { return t.s.net.MayBeLeaderless(ids.LeaseKey(a.Lease)) }
-	if _, ok := t.op.(*pb.TxnRequest); !ok || !t.s.cfg.Batches() || len(p.Writes) == 0 || p.Named ||
+	if _, ok := t.op.(*pb.TxnRequest); !ok || len(p.Writes) == 0 || p.Named ||
 		slices.ContainsFunc(p.Writes, wide) || slices.ContainsFunc(t.attachments, doubtful) {
 		return nil
 	}

@@ -292,26 +292,23 @@ func TestBatchesBesideStuckLock(t *testing.T) {
 	}
 }
 
-// Only the anchor's lock lists all participants, once every node accepts that.
+// Only the anchor's lock lists all participants.
 func TestShortLists(t *testing.T) {
-	for _, short := range []bool{false, true} {
-		loaded(t, time.Millisecond, func(t *testing.T, w *world) {
-			cfg := &w.nodes[1].svc.cfg
-			cfg.ShortLists = func() bool { return short }
-			cfg.Step = func(point string, _ ids.Attempt) {
-				w.mu.Lock()
-				defer w.mu.Unlock()
-				for _, l := range w.locks {
-					if all := !short || l.span.Contains(l.anchor); point == PointPreparedAll && all != (len(l.participants) == 2) {
-						t.Errorf("short lists %v: the lock of %v lists %v", short, l.span, l.participants)
-					}
+	loaded(t, time.Millisecond, func(t *testing.T, w *world) {
+		w.nodes[1].svc.cfg.Step = func(point string, _ ids.Attempt) {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			for _, l := range w.locks {
+				listsAll := len(l.participants) == 2
+				if point == PointPreparedAll && listsAll != l.span.Contains(l.anchor) {
+					t.Errorf("the lock of %v lists %v", l.span, l.participants)
 				}
 			}
-			if _, err := execute(t.Context(), w, 1, putBoth("1")); err != nil {
-				t.Error(err)
-			}
-		})
-	}
+		}
+		if _, err := execute(t.Context(), w, 1, putBoth("1")); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // A coordinator hangs after its commit. Its participant resolves without it, even if its leader keeps changing.

@@ -14,8 +14,8 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 )
 
-// An anchor that does not know an attempt may have forgotten its commit. So the client gets the error that
-// the outcome is unknown, and the transaction is not repeated.
+// An anchor that does not know an attempt whose locks it has logged may have forgotten its commit. So the client gets
+// the error that the outcome is unknown, and the transaction is not repeated.
 func TestUnknownIsNotAborted(t *testing.T) {
 	for _, late := range []bool{false, true} { // late: the anchor answers Aborted, long after
 		synctest.Test(t, func(t *testing.T) {
@@ -23,6 +23,8 @@ func TestUnknownIsNotAborted(t *testing.T) {
 			w.forgetCommit, w.abortForgotten = true, late
 			w.nodes[1].svc.cfg.Timeout = time.Minute
 			txn := putBoth("1")
+			logged := &pb.DeleteRangeRequest{Key: []byte("c"), RangeEnd: []byte("d")} // the anchor's locks are otherwise volatile
+			txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: logged}})
 			_, err := w.nodes[1].svc.Execute(t.Context(), txn, eval.TxnSpans(txn))
 			var ambiguous *ids.AmbiguousError
 			if !errors.As(err, &ambiguous) {

@@ -160,8 +160,7 @@ func newWorld(seed uint64, f faults, nodes int, bounds ...string) *world {
 func (w *world) boot(id ids.NodeID, incarnation uint64) {
 	n := &node{w: w, id: id, number: incarnation}
 	cfg := Config{Node: id, Incarnation: incarnation, Clock: clock.NewVirtual(1, time.Hour), Step: n.at}
-	cfg.Batches = func() bool { return w.faults.batches }
-	cfg.ShortLists, cfg.View = cfg.Batches, n.view
+	cfg.View = n.view
 	if w.configure != nil && incarnation == 1 {
 		w.configure(&cfg)
 	}

@@ -38,11 +38,6 @@ func (s *Service) RangeSplit(
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
-	if r.Lease != 0 {
-		if err := p.CheckLeaseSplit(ctx); err != nil {
-			return nil, err
-		}
-	}
 	var kept []string
 	if r.KeepSeconds > 0 { // pin first, so that no range is merged before the prefix's last split
 		if kept, err = s.keepSplit(ctx, r); err != nil {

@@ -29,9 +29,6 @@ const (
 // pinMax limits the duration of a pin. Anything permanent belongs in a placement rule.
 const pinMax = 366 * 24 * time.Hour
 
-var errUnfinished = status.Error(codes.FailedPrecondition,
-	"pontoon: this needs a job that is available only once the cluster upgrade is finished: see `pontoon cluster finish-upgrade`")
-
 func newJob(now time.Time, kind string, span ids.Span) *pontoonpb.JobRecord {
 	return &pontoonpb.JobRecord{Kind: kind, Start: span.Start, End: span.End, CreatedUnix: now.Unix()}
 }
@@ -71,15 +68,12 @@ func (s *Service) pin(
 	ctx context.Context, resp *pontoonpb.RangeChangeResponse, pin *pontoonpb.JobRecord, check *pontoonpb.PlanReply,
 	seconds int64, preview bool,
 ) error {
-	const unpinned = "so the schedulers may undo this at any time."
 	duration := expire(pin, seconds)
 	switch {
 	case len(check.GetSays()) > 0:
 		resp.Lines = append(resp.Lines, check.GetSays()...)
 	case seconds <= 0:
-		say(resp, "The range is not pinned, "+unpinned)
-	case !check.GetMayPin():
-		say(resp, "Ranges cannot be pinned until the cluster upgrade is finished, "+unpinned)
+		say(resp, "The range is not pinned, so the schedulers may undo this at any time.")
 	case preview:
 		say(resp, "It will be pinned there for %s, unless a repair, drain or decommission needs to move it. "+
 			"After that, the schedulers may move it back.", duration)
@@ -131,16 +125,10 @@ func (s *Service) settlePins(ctx context.Context, resp *pontoonpb.RangeChangeRes
 	return nil
 }
 
-// start validates a job of a kind that earlier releases lack, and starts it unless this is a preview.
+// start validates a job, and starts it unless this is a preview.
 func (s *Service) start(ctx context.Context, j *pontoonpb.JobRecord, preview bool) (id uint64, err error) {
-	check, err := s.checkJob(ctx, j)
-	switch {
-	case err != nil:
+	if _, err := s.checkJob(ctx, j); err != nil || preview {
 		return 0, err
-	case !check.GetMayPin():
-		return 0, errUnfinished
-	case preview:
-		return 0, nil
 	}
 	if id, err = s.deps.Placement.PutJob(ctx, j); err != nil {
 		return 0, adminError(ctx, err)

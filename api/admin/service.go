@@ -140,7 +140,6 @@ type PlacementAdmin interface {
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
 	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
-	CheckLeaseSplit(ctx context.Context) error
 	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
 	EndJob(ctx context.Context, id uint64) error
 	Settings(ctx context.Context) (map[string][]byte, error)

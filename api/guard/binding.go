@@ -23,11 +23,7 @@ func checkCondition(condition *binding.Condition, c *auth.Copy) error {
 	if condition == nil {
 		return nil
 	}
-	err := condition.Check(c.TenantOfKey)
-	if err != nil && c.HasNamespaces() && len(c.Tenants()) == 0 {
-		return nil // namespaces have no records until the upgrade from 0.5.0 is finished
-	}
-	return err
+	return condition.Check(c.TenantOfKey)
 }
 
 // ownerPass permits a request of the node's owner, who needs no user, while its condition holds.

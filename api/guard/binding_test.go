@@ -73,11 +73,3 @@ func TestBoundTxn(t *testing.T) {
 		check("bound to the successor", nil, idle, next)
 	}
 }
-
-func TestBoundTxnBeforeUpgrade(t *testing.T) {
-	w := newWorld(t)
-	w.Must("NamespaceSet", &pontoonpb.NamespaceSetRequest{User: "one", Prefix: []byte("a")})
-	if err := w.sendBound(w.as("writer"), func() {}, &pontoonpb.AuthTenant{Prefix: []byte("a")}); err != nil {
-		t.Error(err)
-	}
-}

@@ -11,7 +11,7 @@ import (
 type Caller struct {
 	User      string
 	Namespace []byte                // empty: none; must not be modified
-	Tenant    *pontoonpb.AuthTenant // the record of the namespace; nil until the upgrade from 0.5.0 is finished
+	Tenant    *pontoonpb.AuthTenant // the record of the namespace, or nil
 	// Root is set for the root role, for the node itself and its owner, and for every client while auth is off.
 	Root bool
 }

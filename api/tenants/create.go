@@ -30,7 +30,7 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 	if err != nil {
 		return nil, err
 	}
-	c, err := s.begin(ctx)
+	c, err := s.deps.Users(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -38,7 +38,7 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 	if err != nil {
 		return nil, err
 	}
-	resp := &pontoonpb.TenantCreateResponse{Warnings: slices.Concat(s.warnings(), s.upgradeWarnings(ctx, r.Name))}
+	resp := &pontoonpb.TenantCreateResponse{Warnings: s.warnings()}
 	for _, m := range members.Members {
 		resp.Endpoints = append(resp.Endpoints, m.ClientURLs...)
 	}

@@ -38,7 +38,7 @@ const (
 
 // TenantDelete implements pontoonpb.TenantsServer.
 func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteRequest) (*pontoonpb.TenantDeleteResponse, error) {
-	c, err := s.begin(ctx)
+	c, err := s.deps.Users(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,6 @@ func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteReq
 		}
 	}
 	if r.Preview {
-		resp.Warnings = s.upgradeWarnings(ctx, tenancy.Label(t))
 		return resp, s.count(ctx, resp, r.Previewed != nil)
 	}
 	if err := s.remove(ctx, c, resp, settings); err != nil && !errors.Is(err, tenancy.ErrGone) { // then another call has finished

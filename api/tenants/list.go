@@ -31,7 +31,7 @@ func notFound(c *auth.Copy, text string) error {
 
 // TenantList implements pontoonpb.TenantsServer.
 func (s *Service) TenantList(ctx context.Context, r *pontoonpb.TenantListRequest) (*pontoonpb.TenantListResponse, error) {
-	c, err := s.begin(ctx)
+	c, err := s.deps.Users(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -13,8 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/router"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -58,22 +56,11 @@ func (s *Service) ask(ctx context.Context, call func(context.Context) error) err
 	return nil
 }
 
-// Ready fails until the cluster supports tenants.
-func (s *Service) Ready(ctx context.Context) error { return s.ask(ctx, s.deps.Placement.Ready) }
-
 // Floors returns the node's copy of the tenants' floors.
 func (s *Service) Floors() *tenancy.Floors { return s.deps.Floors }
 
 // SyncFloors is Floors.Sync for a client's request.
 func (s *Service) SyncFloors(ctx context.Context) error { return s.ask(ctx, s.deps.Floors.Sync) }
-
-// begin returns the current users and tenants.
-func (s *Service) begin(ctx context.Context) (*auth.Copy, error) {
-	if err := s.Ready(ctx); err != nil {
-		return nil, err
-	}
-	return s.deps.Users(ctx)
-}
 
 func (s *Service) revisions(ctx context.Context) (current, floor int64, err error) {
 	err = s.ask(ctx, func(ctx context.Context) error {
@@ -97,15 +84,6 @@ func (s *Service) warnings() []string {
 		return nil
 	}
 	return []string{tenancy.NoAutoCompaction + ": " + tenancy.NoAutoCompactionRemedy}
-}
-
-// upgradeWarnings warns that the cluster does not reject the certificates of deleted tenants yet.
-func (s *Service) upgradeWarnings(ctx context.Context, name string) []string {
-	if status.Code(s.ask(ctx, s.deps.Placement.RemembersDeleted)) != codes.FailedPrecondition {
-		return nil
-	}
-	return []string{"until `pontoon cluster finish-upgrade`, the certificates of deleted tenants are accepted: " +
-		"revoke any old one of " + name + " with --client-crl-file"}
 }
 
 // TenantRaiseStart implements pontoonpb.TenantsServer.

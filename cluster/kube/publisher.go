@@ -26,16 +26,12 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 const (
-	// Setting is the cluster setting that records a publication. Earlier releases store and ignore it.
-	Setting = "kubernetes-members"
 	// membersKey is the annotation with the members, separated by commas. As a label, it says whether the chart wants them.
 	membersKey = "pontoon-members"
 	// joiningPrefix and a pod's name are an annotation of the peers' Service, for a member that the catalog may still lack.
@@ -62,7 +58,6 @@ type Catalog interface {
 	CurrentDirectory(context.Context) ([]*ids.Descriptor, error)
 	SettingsUnder(prefixes ...string) func(context.Context) (map[string][]byte, error)
 	PutSetting(ctx context.Context, name string, value []byte) error
-	RequireFeatures(ctx context.Context, features ...string) error
 }
 
 // Publisher keeps the list of members current. It is safe for concurrent use.
@@ -129,9 +124,6 @@ func (p *Publisher) poll(ctx context.Context, interval time.Duration) {
 	defer cancel()
 	s := p.state()
 	members, err := p.members(ctx, nil, nil)
-	if err == nil && p.changed.IsZero() {
-		_, err = p.mayExist(ctx) // for its record, before an upgrade is finished
-	}
 	if err != nil {
 		return // a lack of quorum is reported anyway, and has another remedy
 	}
@@ -186,26 +178,19 @@ func (p *Publisher) Announce(ctx context.Context, peerURLs []string, disabled bo
 	return err
 }
 
-// mayExist reports whether a list may have been published. 0.5.0 kept no record, so an upgraded cluster gets one.
+// mayExist reports whether a list may have been published.
 func (p *Publisher) mayExist(ctx context.Context) (bool, error) {
-	settings, err := p.catalog.SettingsUnder(Setting)(ctx)
-	if err != nil || len(settings[Setting]) > 0 {
-		return true, err
-	}
-	// A cluster that 0.6.0 has bootstrapped has this feature from the start.
-	if err := p.catalog.RequireFeatures(ctx, catalog.FeatureTxnDecisions); status.Code(err) != codes.FailedPrecondition {
-		return false, err
-	}
-	return true, p.record(ctx)
+	settings, err := p.catalog.SettingsUnder(setting.KubernetesMembers)(ctx)
+	return len(settings[setting.KubernetesMembers]) > 0, err
 }
 
 // record makes all later joins wait for the list.
 func (p *Publisher) record(ctx context.Context) error {
-	settings, err := p.catalog.SettingsUnder(Setting)(ctx)
-	if err != nil || len(settings[Setting]) > 0 {
+	exists, err := p.mayExist(ctx)
+	if err != nil || exists {
 		return err
 	}
-	return p.catalog.PutSetting(ctx, Setting, []byte("published"))
+	return p.catalog.PutSetting(ctx, setting.KubernetesMembers, []byte(setting.Published))
 }
 
 // podOf returns "" for a node outside the cluster's StatefulSets.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -30,7 +30,6 @@ type fake struct {
 	nodes      []placement.NodeInfo
 	voters     []ids.NodeID // of the only range
 	settings   sync.Map
-	upgrading  bool // from 0.5.0
 	noQuorum   error
 	afterNodes func() // runs once, after the next read of the nodes
 
@@ -104,13 +103,6 @@ func (f *fake) PutSetting(_ context.Context, name string, value []byte) error {
 	return nil
 }
 
-func (f *fake) RequireFeatures(_ context.Context, features ...string) error {
-	if f.upgrading {
-		return catalog.Check(features, nil)
-	}
-	return nil
-}
-
 func (f *fake) RoundTrip(req *http.Request) (_ *http.Response, err error) {
 	if !clock.Sleep(req.Context(), f.latency) {
 		return nil, req.Context().Err()
@@ -132,7 +124,7 @@ func (f *fake) RoundTrip(req *http.Request) (_ *http.Response, err error) {
 	case req.Method == http.MethodGet:
 		err = json.NewEncoder(w).Encode(map[string]any{"items": slices.Collect(maps.Values(f.stored))})
 	default:
-		if _, recorded := f.settings.Load(Setting); !recorded {
+		if _, recorded := f.settings.Load(setting.KubernetesMembers); !recorded {
 			f.t.Error("a patch precedes the record in the catalog")
 		}
 		patched := service{metadata{Name: name, Labels: o.Metadata.Labels, Annotations: maps.Clone(o.Metadata.Annotations)}}
@@ -284,17 +276,17 @@ func TestJoinsWaitOncePublished(t *testing.T) {
 		"no account": func(f *fake) { f.api.namespace = "" },
 		"no Service": func(f *fake) { delete(f.stored, "p-peers") },
 	} {
-		for _, history := range []string{"new", "published", "upgraded"} {
+		for _, history := range []string{"new", "published"} {
 			t.Run(name+"/"+history, func(t *testing.T) {
 				withUnpublished(t, func(f *fake) {
-					if f.upgrading = history == "upgraded"; history == "published" {
+					if history == "published" {
 						f.expect("p-0,p-1,p-2,p-3")
 					}
 					fail(f)
 					if f.run(time.Minute, true); f.Err() == nil {
 						f.t.Error("the failure is not reported")
 					}
-					f.upgrading, f.Publisher = false, NewPublisher(f.api, "p", f) // a restart
+					f.Publisher = NewPublisher(f.api, "p", f) // a restart
 					f.announce(4, history == "new")
 					if err := errors.Join(f.Announce(f.t.Context(), urlOf(4), true), f.Err()); err != nil {
 						f.t.Errorf("after the chart has disabled publishing: %v", err)

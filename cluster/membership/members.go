@@ -296,15 +296,10 @@ func memberToMove(nodes []placement.NodeInfo, id ids.NodeID, peerURLs []string) 
 	return m, nil
 }
 
-// moveUnstarted changes the URLs of a member that has never started. Until an upgrade is finished, this is
-// refused as a second member with the same id.
+// moveUnstarted changes the URLs of a member that has never started.
 func (mg *Manager) moveUnstarted(ctx context.Context, m placement.NodeInfo) error {
 	err := mg.cfg.Client.AddNode(ctx, m)
-	switch {
-	case errors.Is(err, rpctypes.ErrGRPCPeerURLExist):
-		return status.Error(codes.FailedPrecondition,
-			"pontoon: the member has not started yet: remove it, and add it with its new URLs")
-	case errors.Is(err, rpctypes.ErrGRPCMemberNotLearner):
+	if errors.Is(err, rpctypes.ErrGRPCMemberNotLearner) {
 		return nil // it has started meanwhile, and the caller looks again
 	}
 	return err

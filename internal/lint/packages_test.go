@@ -30,7 +30,7 @@ func TestMainSize(t *testing.T) {
 var fieldsAllowed = map[string]int{
 	"cmd/pontoon/node.Node": 49,
 	"multiraft.Host":        40,
-	"api.Services":          39,
+	"api.Services":          38,
 	"storage.Engine":        38,
 }
 

@@ -15,11 +15,7 @@ import (
 
 // Placement is what tenants need of the placement group.
 type Placement interface {
-	// Ready fails with FailedPrecondition until the upgrade from 0.5.0 is finished.
-	Ready(context.Context) error
-	// RemembersDeleted does so until the upgrade from 0.6.0 is finished.
-	RemembersDeleted(context.Context) error
-	// Retires does so until the upgrade from 0.8.0 is finished.
+	// Retires fails with FailedPrecondition until the upgrade from 0.8.0 is finished.
 	Retires(context.Context) error
 	// Confirm makes an exchange with the sequencer.
 	Confirm(context.Context) (current, floor ids.Revision, err error)

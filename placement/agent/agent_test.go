@@ -24,7 +24,6 @@ func (silentSequencer) Known() uint64         { return 0 }
 func (silentSequencer) Current() ids.Revision { return 0 }
 func (silentSequencer) Floor() ids.Revision   { return 0 }
 func (silentSequencer) AuthBar() uint64       { return 0 }
-func (silentSequencer) KeepsReplaced() bool   { return true }
 
 // agentWithReplica returns the agent of node 1, which has replica 7 of range 3. The range has another replica
 // on node 2. Nothing runs.

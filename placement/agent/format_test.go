@@ -6,13 +6,17 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 )
 
-// TestEngineFormatWaitsForTheUpgrade: the previous release can open the engine until the feature is in force.
+// TestEngineFormatWaitsForTheUpgrade: a node that a cluster without the baseline keeps waiting leaves its format alone.
 func TestEngineFormatWaitsForTheUpgrade(t *testing.T) {
 	a := agentWithReplica(t)
-	for i, features := range [][]string{{catalog.FeatureHolds, catalog.FeatureReplaced}, {catalog.FeatureBlobFiles}, catalog.Features()} {
+	for _, step := range []struct {
+		features []string
+		format   byte
+	}{{[]string{catalog.FeatureHolds}, 1}, {catalog.Baseline(), 3}} {
+		features := step.features
 		a.features.Store(&features)
 		a.upgradeEngine()
-		if format, _, err := a.engine.GetNodeValue("format"); err != nil || int(format[0]) != i+1 {
+		if format, _, err := a.engine.GetNodeValue("format"); err != nil || format[0] != step.format {
 			t.Errorf("with %q the format is %v: %v", features, format, err)
 		}
 	}

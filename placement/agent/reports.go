@@ -9,7 +9,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -236,10 +235,6 @@ func (r *reporter) leases(s *rangegroup.Status) uint64 {
 
 // describeSplit reports a split key: by load if the range is busy, and otherwise by size.
 func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status, bySize []byte) {
-	if !ids.UserSpace.Covers(s.Descriptor.Span) && !r.a.InForce(catalog.FeatureLeaseRanges) {
-		p.Division = &pontoonpb.Division{Obstacle: "lease ranges split only after `pontoon cluster finish-upgrade`"}
-		return
-	}
 	p.Leases = r.leases(s)
 	r.divide(&r.seen[s.Descriptor.ID].division, p, s)
 	if p.Writes+p.Reads > r.splitLoad && !r.bySaturation {

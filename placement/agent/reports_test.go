@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -47,7 +46,6 @@ func TestNewLeaderReportsItsLeases(t *testing.T) {
 	d := descriptor(8, 7)
 	d.Span = ids.SystemSpan
 	a := agentWith(t, d)
-	a.features.Store(&[]string{catalog.FeatureLeaseRanges})
 	w := storage.NewWriteSet()
 	for id := range int64(3) {
 		w.PutSystem(ids.LeaseKey(id), []byte("record"))

@@ -169,13 +169,8 @@ func (r *reporter) awaitReport(ctx context.Context) bool {
 // upgradeEngine lets the engine use the new on-disk format once no node can be rolled back.
 func (a *Agent) upgradeEngine() {
 	var err error
-	switch {
-	case a.InForce(catalog.FeatureSmallBlobs):
+	if a.InForce(catalog.FeatureSmallBlobs) {
 		err = a.engine.Format.SeparateSmallValues()
-	case a.InForce(catalog.FeatureVersionLinks):
-		err = a.engine.Format.EnableLinks()
-	case a.InForce(catalog.FeatureBlobFiles):
-		err = a.engine.SeparateValues()
 	}
 	if err == nil && a.InForce(catalog.FeatureDiskChecks) {
 		err = a.engine.Damage.Enable()

@@ -146,7 +146,7 @@ func (c *Cluster) RangeLimit() space.RangeLimit {
 func (c *Cluster) rangeLimitWithin(staging stagingLimit) space.RangeLimit {
 	set := c.Settings.withDefaults()
 	full := set.fullRangeBytes()
-	limit := space.RangeLimit{Split: full, Merge: set.MergeBytes, Why: "fixed until pontoon cluster finish-upgrade"}
+	limit := space.RangeLimit{Split: full, Merge: set.MergeBytes}
 	switch {
 	case set.OnDemand:
 		limit.Split = staging.lower(full)

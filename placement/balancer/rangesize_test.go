@@ -50,7 +50,6 @@ func TestRangeLimit(t *testing.T) {
 		{func(c *Cluster) { c.Nodes[1].CapacityBytes, c.Nodes[1].State = 8<<30, Gone }, 4 << 30, "automatic"},
 		{func(c *Cluster) { c.Settings = Settings{SplitBytes: 16 << 30} }, 16 << 30, "set by splitBytes"},
 		{func(c *Cluster) { c.Settings = Settings{MergeBytes: 1 << 20} }, 256 << 20, "fixed because mergeBytes is set"},
-		{func(c *Cluster) { c.Settings = Settings{} }, 256 << 20, "fixed until pontoon cluster finish-upgrade"},
 	} {
 		c := onDemand(t, "a b c", "a* b c", 1)
 		test.edit(c)

@@ -64,25 +64,3 @@ func Baseline() []string { return namesOf(baseline) }
 
 // HasBaseline reports whether all features of the baseline are in force.
 func (k *Catalog) HasBaseline() bool { return len(lacking(k.inForce, Baseline())) == 0 }
-
-// The features that request paths still ask for.
-const (
-	FeatureLeaders          = "leaders"
-	FeatureReplaced         = "replaced"
-	FeatureBlobFiles        = "blob-files"
-	FeatureEarlyEntries     = "early-entries"
-	FeatureEarlyRevoke      = "early-revoke"
-	FeatureTxnBatches       = "txn-batches"
-	FeatureLeaseBatches     = "lease-batches"
-	FeatureLeaseRanges      = "lease-ranges"
-	FeatureTxnShortLists    = "txn-short-lists"
-	FeatureLeaseLocks       = "lease-locks"
-	FeatureLeaseCheckpoints = "lease-checkpoints"
-	FeatureLeaseNarrowing   = "lease-narrowing"
-	FeatureVersionLinks     = "version-links"
-	FeatureTenantQuotas     = "tenant-quotas"
-	FeatureLeaseOwners      = "lease-owners"
-	FeatureFences           = "fences"
-	FeatureTxnDecisions     = "txn-decisions"
-	FeatureFencingTokens    = "fencing-tokens"
-)

@@ -4,8 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -24,17 +22,8 @@ func Required(c *pontoonpb.PlacementCall) (features []string) {
 		settings = append(settings, set)
 	}
 	for _, set := range settings {
-		q, isQuota, _ := quota.Parse(set.GetName(), set.GetValue())
-		need(FeatureTenantQuotas, isQuota && (q.Reads > 0 || q.Connections > 0))
-		need(FeatureLeaseOwners, isQuota && q.Leases > 0)
-		need(FeatureRules, rule.IsChange(set.GetName()))
 		need(FeatureStrictRules, rule.StatesFallback(set.GetName(), set.GetValue()))
-		need(FeatureFences, strings.HasPrefix(set.GetName(), gate.FenceSetting) && len(set.GetValue()) > 0)
-		need(FeatureFencingTokens, set.GetFencingToken() != 0)
 	}
-	need(FeatureManualPlacement, len(c.GetSetNodeState().GetLabels()) > 0 || len(preview.GetSuppose().GetLabels()) > 0)
-	need(FeatureNamespaces, changesNamespace(c.GetAuth()))
-	need(FeatureTenants, changesTenant(c.GetAuth()))
 	need(FeatureRetiredNames, forgetsTenant(c.GetAuth()))
 	return features
 }

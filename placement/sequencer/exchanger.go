@@ -420,8 +420,7 @@ func (x *Exchanger) deliver(s *clientSession, j *exchange.Join, e *roundTrip, fi
 	}
 	x.emit(j, exchange.Result{
 		Session: s.id.N, Epoch: s.epoch, Current: a.Current, First: first, Floor: x.fresh.Floor, Keep: x.fresh.Keep,
-		Fence: a.AuthFence, Proof: e.proof, Standings: x.raised, EarlyEntries: x.fresh.EarlyEntries,
-		Activity: a.Activity,
+		Fence: a.AuthFence, Proof: e.proof, Standings: x.raised, Activity: a.Activity,
 	})
 }
 
@@ -433,8 +432,6 @@ func (x *Exchanger) note(s *clientSession, a Answer) {
 	x.fresh.AuthVersion = max(x.fresh.AuthVersion, a.Fresh.AuthVersion)
 	x.fresh.SettingsVersion = max(x.fresh.SettingsVersion, a.Fresh.SettingsVersion)
 	x.fresh.FloorsVersion = max(x.fresh.FloorsVersion, a.Fresh.FloorsVersion)
-	x.fresh.KeepsReplaced = x.fresh.KeepsReplaced || a.Fresh.KeepsReplaced
-	x.fresh.EarlyEntries = x.fresh.EarlyEntries || a.Fresh.EarlyEntries
 	x.fence = max(x.fence, a.AuthFence)
 	x.fresh.Keep = a.Fresh.Keep // answers are processed in their order
 	s.pacing = a.Pacing

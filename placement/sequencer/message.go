@@ -109,10 +109,4 @@ type Fresh struct {
 	AuthVersion     uint64       // the newest version of users and roles
 	SettingsVersion uint64
 	FloorsVersion   uint64 // of the tenants' floors
-	// KeepsReplaced says that a version of a key is stored even if a later write of the same revision overwrites it. It
-	// never becomes false again.
-	KeepsReplaced bool
-	// EarlyEntries says that all nodes can replicate an entry while the proof of its revisions is pending. It never
-	// becomes false again.
-	EarlyEntries bool
 }

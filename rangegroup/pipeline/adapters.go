@@ -85,9 +85,6 @@ func (s leaseService) Quota(user string, span ids.Span) (limit, elsewhere int64)
 	return s.d.Quotas.Leases(user, span)
 }
 
-func (s leaseService) NarrowLocks() bool   { return s.d.Leases != nil && s.d.Leases.NarrowLocks() }
-func (s leaseService) MayCheckpoint() bool { return s.d.Leases != nil && s.d.Leases.MayCheckpoint() }
-
 func (s leaseService) CheckpointInterval() time.Duration {
 	if s.d.Leases == nil {
 		return 0

@@ -13,7 +13,7 @@ import (
 // mayProposeEarly reports whether a batch's entry should be proposed before its pending proof. A failed proof then
 // costs an election, so this is not done on a fast network, where there is little to gain.
 func (pl *Pipeline) mayProposeEarly(a *Answer) bool {
-	if !a.EarlyEntries || pl.deps.Pace.Interval() == 0 {
+	if pl.deps.Pace.Interval() == 0 {
 		return false
 	}
 	if pl.owner.CanVouch(a.Proof) {

@@ -39,8 +39,6 @@ type Sequencer interface {
 	// AuthBar is the oldest version of users and roles at which a request may have been authorized, as far as this node
 	// knows. Requests with an older one must be authorized again.
 	AuthBar() uint64
-	// KeepsReplaced reports whether versions are kept that their own revision has replaced.
-	KeepsReplaced() bool
 	// Pace returns the node's meter, or nil if it has none.
 	Pace() *pace.Meter
 }
@@ -140,12 +138,8 @@ type Leases interface {
 	// Expired says that a lease has expired, or that its revocation was begun and has not ended. The call is
 	// repeated until the record is gone. r is the range that holds the record.
 	Expired(r ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner)
-	// NarrowLocks reports whether other keys of a span may be written while a lease's keys there are deleted.
-	NarrowLocks() bool
 	// CheckpointInterval returns the time between checkpoints of a lease, or 0 for none. It does not change.
 	CheckpointInterval() time.Duration
-	// MayCheckpoint reports whether every node removes a checkpoint when it renews the lease.
-	MayCheckpoint() bool
 	// HandOver passes the remaining TTLs of leases to their next leader: it sends each request to the range of its
 	// first lease.
 	HandOver(requests []*pontoonpb.LeaseTimersRequest)

@@ -86,14 +86,11 @@ func (f *Fences) ask(ctx context.Context, node ids.NodeID) error {
 }
 
 // Confirm succeeds once no node acknowledges a write behind a stored fence. An unreachable node may still serve clients,
-// so all members must confirm, and reject the removed nodes. Unless the cluster is upgraded, a member that has yet to
-// start may do so with 0.5.0, which would serve those nodes.
-func (f *Fences) Confirm(ctx context.Context, nodes []catalog.Node, upgraded bool) error {
-	gone := func(n catalog.Node) bool { return n.State == pontoonpb.NodeState_NODE_GONE }
-	removedHasRun := slices.ContainsFunc(nodes, func(n catalog.Node) bool { return gone(n) && n.DiskID != 0 })
-	skipUnstarted := upgraded || !removedHasRun
+// so all members must confirm, and reject the removed nodes. A member that has yet to start learns of both
+// before it serves.
+func (f *Fences) Confirm(ctx context.Context, nodes []catalog.Node) error {
 	asked := slices.DeleteFunc(slices.Clone(nodes), func(n catalog.Node) bool {
-		return gone(n) || n.DiskID == 0 && skipUnstarted
+		return n.State == pontoonpb.NodeState_NODE_GONE || n.DiskID == 0
 	})
 	errs := make([]error, len(asked))
 	var wg sync.WaitGroup
@@ -109,10 +106,6 @@ func (f *Fences) Confirm(ctx context.Context, nodes []catalog.Node, upgraded boo
 }
 
 func unconfirmed(n catalog.Node, err error) error {
-	cause := err.Error()
-	if n.DiskID == 0 {
-		cause = "it was added, but has never started"
-	}
-	return status.Errorf(codes.FailedPrecondition, "pontoon: node %s has not confirmed that the prefix is closed (%s): "+
-		"start it, or remove it from this source with `pontoon node decommission %[1]s --lost`, and try again", cmp.Or(n.Name, n.ID.String()), cause)
+	return status.Errorf(codes.FailedPrecondition, "pontoon: node %s has not confirmed that the prefix is closed (%v): "+
+		"start it, or remove it from this source with `pontoon node decommission %[1]s --lost`, and try again", cmp.Or(n.Name, n.ID.String()), err)
 }

@@ -18,17 +18,14 @@ func (failingPeers) Go(_ context.Context, _ ids.NodeID, _ transport.Method, _ []
 	done(nil, transport.ErrNotSent)
 }
 
-func TestUnstartedMemberMustExcludeToo(t *testing.T) {
+func TestFenceWaitsOnlyForStartedMembers(t *testing.T) {
 	f := &Fences{self: 1, net: failingPeers{}}
-	nodes := []catalog.Node{{ID: 2}, {ID: 3, State: pontoonpb.NodeState_NODE_GONE}}
-	if err := f.Confirm(t.Context(), nodes, false); err != nil {
-		t.Errorf("no removed node has ever run: %v", err)
-	}
-	nodes[1].DiskID = 3
-	if err := f.Confirm(t.Context(), nodes, true); err != nil {
+	nodes := []catalog.Node{{ID: 2}, {ID: 3, DiskID: 3, State: pontoonpb.NodeState_NODE_GONE}}
+	if err := f.Confirm(t.Context(), nodes); err != nil {
 		t.Errorf("node 2 gets the member list when it starts: %v", err)
 	}
-	if err := f.Confirm(t.Context(), nodes, false); err == nil || !strings.Contains(err.Error(), "never started") {
-		t.Errorf("node 2 would serve node 3, but the fence returns %v", err)
+	nodes[0].DiskID = 2
+	if err := f.Confirm(t.Context(), nodes); err == nil || !strings.Contains(err.Error(), "has not confirmed") {
+		t.Errorf("node 2 may be serving, but the fence returns %v", err)
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cluster/adopt/adoptions"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -58,7 +57,7 @@ func (f *frontend) confirmFence(ctx context.Context, name string, value []byte) 
 	if err != nil {
 		return err
 	}
-	return f.fences.Confirm(ctx, nodes, f.n.agent.InForce(catalog.FeatureMemberList))
+	return f.fences.Confirm(ctx, nodes)
 }
 
 // reachesQuorum reports whether this node and those that it hears from are a majority of the placement voters.

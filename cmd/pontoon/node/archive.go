@@ -14,7 +14,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	backupstore "github.com/pontoon-kv/pontoon/backup/archive/store"
-	"github.com/pontoon-kv/pontoon/cluster/kube"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
@@ -356,7 +355,7 @@ func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, err
 func describesNodes(name string) bool {
 	switch name {
 	case overview.EventsSetting, overview.RecoveriesSetting,
-		placement.LeadersSetting, placement.ReplicationSetting, setting.Shares, setting.Staging, kube.Setting:
+		placement.LeadersSetting, placement.ReplicationSetting, setting.Shares, setting.Staging, setting.KubernetesMembers:
 		return true
 	}
 	return strings.HasPrefix(name, overview.CorruptPrefix)

@@ -44,10 +44,7 @@ func (h auditHandover) inherit(ctx context.Context, c placement.AuditCopy) error
 func (h auditHandover) copyHere(ctx context.Context, from ids.NodeID, final bool) error {
 	source := func(ctx context.Context, req *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
 		resp, err := h.call(ctx, from, req, auditChunkTimeout)
-		switch {
-		case status.Code(err) == codes.Unimplemented:
-			return nil, placement.ErrAuditUnsupported
-		case err != nil:
+		if err != nil {
 			return nil, fmt.Errorf("%w: %w", placement.ErrAuditUnreadable, err)
 		}
 		return resp, nil

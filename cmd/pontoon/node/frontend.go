@@ -33,7 +33,6 @@ import (
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/goaway"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -99,19 +98,17 @@ func (n *Node) openFrontend() (err error) {
 	f.txns, err = txn.New(txn.Config{
 		Node: n.id.Node, Incarnation: n.incarnation, SlowRequest: c.SlowRequest, Timeout: timeout,
 		Clock: c.Clock, Gone: n.peers.Rejects, Logger: n.log, Registerer: c.Registerer, Step: c.TxnStep,
-		Batches: n.batchesTxns, ShortLists: n.shortensLists, View: f.client.View, Steps: f.client.Steps, Memory: n.memory,
-		Breakers: f.client.Breakers(), Decisions: n.decidesTxns, Decide: n.client.Decide,
+		View: f.client.View, Steps: f.client.Steps, Memory: n.memory,
+		Breakers: f.client.Breakers(), Decide: n.client.Decide,
 	}, f.client, n.ranges)
 	if err != nil {
 		return err
 	}
 	opened = append(opened, f.txns)
 	f.leases, err = lease.New(lease.Config{
-		ElectionTimeout: c.ElectionTimeout, Timeout: timeout, Expired: n.leaseExpired, EarlyRevoke: n.revokesEarly,
+		ElectionTimeout: c.ElectionTimeout, Timeout: timeout, Expired: n.leaseExpired,
 		Cover:  func(keys ids.Span) ids.Span { return n.users.Copy().Cover(keys) },
-		Logger: n.log, Registerer: c.Registerer, Batches: n.batchesLeases, Memory: n.memory, Breakers: f.client.Breakers(),
-		NarrowLocks:        func() bool { return n.agent.InForce(catalog.FeatureLeaseLocks) },
-		MayCheckpoint:      func() bool { return n.agent.InForce(catalog.FeatureLeaseCheckpoints) },
+		Logger: n.log, Registerer: c.Registerer, Memory: n.memory, Breakers: f.client.Breakers(),
 		CheckpointInterval: c.LeaseCheckpointInterval,
 	}, f.client, f.txns)
 	if err != nil {
@@ -147,7 +144,7 @@ func (n *Node) openFrontend() (err error) {
 func (f *frontend) runLeaseSweeps(ctx context.Context) {
 	led := func() (ds []*ids.Descriptor) {
 		for _, d := range f.n.ranges.DescriptorsAround(ids.LeaseSpan) {
-			if st, _ := f.n.ranges.Status(d.ID); st.Leases > 0 && f.n.agent.InForce(catalog.FeatureLeaseNarrowing) {
+			if st, _ := f.n.ranges.Status(d.ID); st.Leases > 0 {
 				f.client.Learn(st.Descriptor) // the cache may have missed a merge
 				ds = append(ds, st.Descriptor)
 			}
@@ -244,9 +241,8 @@ func (f *frontend) newServices() (*api.Services, error) {
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
 		Wall: n.wall, Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks,
 		Adoptions: f.adoptions, Tokens: n.client, Splits: n.ranges,
-		CaughtUp:    n.registrar.gate,
-		LeaseOwners: featureCheck{n, catalog.FeatureLeaseOwners},
-		Tenants:     &tenancy.Node{Placement: n.client.Tenancy(), Floors: n.users.Floors, AutoCompaction: c.AutoCompaction.Enabled()},
+		CaughtUp: n.registrar.gate,
+		Tenants:  &tenancy.Node{Placement: n.client.Tenancy(), Floors: n.users.Floors, AutoCompaction: c.AutoCompaction.Enabled()},
 	})
 }
 
@@ -438,37 +434,10 @@ func (f *frontend) forwardHandler() transport.Handler {
 	return f.tracer.Serve(f.client.HandleForward(with))
 }
 
-// The agent is created after the coordinators, but before any request calls these.
-
-func (n *Node) batchesTxns() bool   { return n.agent.InForce(catalog.FeatureTxnBatches) }
-func (n *Node) shortensLists() bool { return n.agent.InForce(catalog.FeatureTxnShortLists) }
-func (n *Node) decidesTxns() bool   { return n.agent.InForce(catalog.FeatureTxnDecisions) }
-func (n *Node) batchesLeases() bool { return n.agent.InForce(catalog.FeatureLeaseBatches) }
-func (n *Node) revokesEarly() bool  { return n.agent.InForce(catalog.FeatureEarlyRevoke) }
-
 // recoverDecision has the transaction service propagate an outcome that the placement group stores.
 func (n *Node) recoverDecision(u decider.Unforgotten) {
 	n.frontend.txns.Unforgotten(rangegroup.Unforgotten{
 		Range: ids.PlacementRange, Attempt: u.Attempt, Anchor: decider.Anchor, Committed: true, Revision: u.Revision,
 		Participants: u.Participants, Age: u.Age,
 	})
-}
-
-// featureCheck is for a feature that must not count as disabled just after a restart, when the node has yet to learn of it.
-type featureCheck struct {
-	n       *Node
-	feature string
-}
-
-// Check asks the placement leader until the reply to the node's first report has brought the features and the quotas.
-func (c featureCheck) Check(ctx context.Context) error {
-	switch told := c.n.quotas.Told(); {
-	case c.n.agent.InForce(c.feature):
-		return nil
-	case told:
-		return catalog.Unready(c.feature)
-	}
-	ctx, cancel := context.WithTimeout(ctx, 3*c.n.cfg.ElectionTimeout)
-	defer cancel()
-	return c.n.client.RequireFeatures(ctx, c.feature)
 }

@@ -47,10 +47,6 @@ func (s placementAdmin) Judge(
 	return nodechange.Judge{Cluster: queries, Connected: connected}.Check(ctx, q)
 }
 
-func (s placementAdmin) CheckLeaseSplit(ctx context.Context) error {
-	return s.n.client.RequireFeatures(ctx, catalog.FeatureLeaseRanges)
-}
-
 func (s placementAdmin) PutJob(ctx context.Context, j *pontoonpb.JobRecord) (uint64, error) {
 	return s.n.client.PutJob(ctx, j)
 }

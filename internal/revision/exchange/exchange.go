@@ -77,8 +77,6 @@ type Result struct {
 	// Standings increases whenever the node learns that one of its registrations is superseded. So a registration that
 	// was valid in one result is valid in all results with the same Session and Standings.
 	Standings uint64
-	// EarlyEntries means that all nodes can replicate an entry while its proof is pending.
-	EarlyEntries bool
 	// Activity is nil unless it was requested and the sequencer supports it. It is valid without the proof.
 	Activity *nodeclaim.Activity
 }

@@ -39,9 +39,8 @@ type Quota struct {
 	Limits
 }
 
-// Max is how many quotas a cluster may have, because each node hears of those in use every other second. Release 0.3
-// applies only MaxBeforeUpgrade.
-const Max, MaxBeforeUpgrade = 10_000, 1000
+// Max is how many quotas a cluster may have, because each node hears of those in use every other second.
+const Max = 10_000
 
 // The names of the settings.
 const (

@@ -71,7 +71,6 @@ type Session struct {
 	current atomic.Int64
 	floor   atomic.Int64
 	authBar atomic.Uint64
-	keeps   atomic.Bool // see KeepsReplaced
 
 	mu struct {
 		sync.Mutex
@@ -207,9 +206,6 @@ func (s *Session) Current() ids.Revision { return ids.Revision(s.current.Load())
 
 // Floor returns the newest compaction revision seen, or -1.
 func (s *Session) Floor() ids.Revision { return ids.Revision(s.floor.Load()) }
-
-// KeepsReplaced returns sequencer.Fresh.KeepsReplaced without taking the lock.
-func (s *Session) KeepsReplaced() bool { return s.keeps.Load() }
 
 // OnFloor adds a function that the driver calls for every increase of the floor, in order. It must not block.
 func (s *Session) OnFloor(f func(ids.Revision)) {
@@ -476,7 +472,6 @@ func (s *Session) publishLocked() {
 	s.authBar.Store(s.mu.x.AuthBar()) // first: whoever sees a revision must see the fence that came with it
 	s.current.Store(int64(s.mu.x.Current()))
 	s.floor.Store(int64(s.mu.x.Fresh().Floor))
-	s.keeps.Store(s.mu.x.Fresh().KeepsReplaced)
 }
 
 func (s *Session) openedLocked(epoch uint64) {

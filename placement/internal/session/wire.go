@@ -74,7 +74,8 @@ func EncodeAnswer(a *sequencer.Answer) ([]byte, error) {
 		FloorsVersion: a.Fresh.FloorsVersion,
 		PacingUs:      uint32(a.Pacing / time.Microsecond), Keep: int64(a.Fresh.Keep),
 		AuthFence: a.AuthFence, AuthOld: a.AuthOld, AuthVersion: a.Fresh.AuthVersion, Lapsed: a.Lapsed,
-		KeepsReplaced: a.Fresh.KeepsReplaced, EarlyEntries: a.Fresh.EarlyEntries, Unproven: a.Unproven.ToProto(),
+		Unproven:      a.Unproven.ToProto(),
+		KeepsReplaced: true, EarlyEntries: true, // nodes of 0.9.0 learn of these two features here
 	}
 	if a.Activity != nil {
 		m.Activity = &pontoonpb.SequencerActivity{Barrier: int64(a.Activity.Barrier), Last: map[uint64]int64{}}
@@ -108,8 +109,6 @@ func DecodeAnswer(payload []byte) (sequencer.Answer, error) {
 			AuthVersion:     m.AuthVersion,
 			SettingsVersion: m.SettingsVersion,
 			FloorsVersion:   m.FloorsVersion,
-			KeepsReplaced:   m.KeepsReplaced,
-			EarlyEntries:    m.EarlyEntries,
 		},
 		AuthFence: m.AuthFence, AuthOld: m.AuthOld, Unproven: unproven, Lapsed: m.Lapsed,
 		// The encoding keeps whole microseconds. Timers are no more precise.

@@ -290,7 +290,3 @@ func (k *LeaseKeys) In(span ids.Span) Keys {
 func (k *LeaseKeys) Overlaps(span ids.Span) bool {
 	return k.table.keys.Overlaps(k.name, span, k.pending(span))
 }
-
-// NarrowsExclusive reports whether a revocation may leave the other keys of its span unlocked. It may only after an
-// upgrade is finished: a leader of an earlier release could not complete it if the span had newer versions.
-func (k *LeaseKeys) NarrowsExclusive() bool { return k.table.service.NarrowLocks() }

@@ -48,7 +48,7 @@ func (t *Records) noteCheckpoint(rec *leaseRecord, now time.Duration) time.Durat
 		return next
 	}
 	c := &t.checkpoints
-	if len(c.waiting) < t.records.Len() && t.deps.Service.MayCheckpoint() {
+	if len(c.waiting) < t.records.Len() {
 		c.waiting = append(c.waiting, rec.id)
 	}
 	return min(rec.deadline, now+t.deps.Service.CheckpointInterval())

@@ -74,12 +74,8 @@ type Service interface {
 	Expired(r ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner)
 	// Quota returns a user's lease quota, or 0 if it has none, and how many leases it has outside a span of records.
 	Quota(user string, span ids.Span) (limit, elsewhere int64)
-	// NarrowLocks reports whether other keys of a span may be written while a lease's keys there are deleted.
-	NarrowLocks() bool
 	// CheckpointInterval returns the time between checkpoints of a lease, or 0 for none. It does not change.
 	CheckpointInterval() time.Duration
-	// MayCheckpoint reports whether every node removes a checkpoint when it renews the lease.
-	MayCheckpoint() bool
 	// HandOver sends each request to the range of its first lease.
 	HandOver([]*pontoonpb.LeaseTimersRequest)
 }

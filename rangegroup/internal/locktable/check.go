@@ -29,7 +29,7 @@ func (t *Table[R]) Check(holders []*Party, granted bool) error {
 	}
 	for _, h := range holders {
 		var rival *Party
-		if !t.held.find(h, func(o *Party) bool { rival = o; return h.widened() || o.widened() }) {
+		if !t.held.find(h, func(o *Party) bool { rival = o; return false }) {
 			return fmt.Errorf("attempts %v and %v hold conflicting locks", h.Attempt, rival.Attempt)
 		}
 	}
@@ -43,10 +43,6 @@ func (t *Table[R]) Check(holders []*Party, granted bool) error {
 	}
 	return nil
 }
-
-// widened reports whether the party may lock more keys than it was granted. A leader that has just restarted does not
-// narrow a revocation's locks until it learns that the cluster allows it, although its predecessor did.
-func (p *Party) widened() bool { return p.Only != nil && !p.Only.NarrowsExclusive() }
 
 // checkIndex checks that an index has as many locks of each party as the party has, each under its own key.
 func checkIndex(x *lockIndex, parties []*Party) error {

@@ -36,13 +36,11 @@ type Party struct {
 type LeaseKeys interface {
 	// Overlaps reports whether a span contains one of the keys. A deleted key counts until its tombstone is applied.
 	Overlaps(ids.Span) bool
-	// NarrowsExclusive reports whether exclusive locks may be narrowed too. Shared ones always are.
-	NarrowsExclusive() bool
 }
 
 // narrowed reports whether a lock of the party covers only the keys of a lease.
 func (p *Party) narrowed(l Lock) bool {
-	return p.Only != nil && !l.Span.Single() && (!l.Exclusive || p.Only.NarrowsExclusive())
+	return p.Only != nil && !l.Span.Single()
 }
 
 // Reaches reports whether a lock of the party covers a key of a span that it overlaps. No key can be added to a

@@ -74,17 +74,13 @@ func TestDeletionsShareTheNode(t *testing.T) {
 	}
 }
 
-type narrowLocks struct{ leasestate.Service }
-
-func (narrowLocks) NarrowLocks() bool { return true }
-
 // TestRevocationPieces: checking the lock of a running revocation visits no pending write, and its keys stay locked
 // until they are deleted.
 func TestRevocationPieces(t *testing.T) {
 	w, visits := newWorld(t), 0
 	w.limits.DeletionPiece = 10
 	p := w.load()
-	p.Leases = leasestate.NewAttachments(narrowLocks{}, func(ids.Span) leasestate.Pending {
+	p.Leases = leasestate.NewAttachments(nil, func(ids.Span) leasestate.Pending {
 		return func(func(string, leasestate.Name) bool) { visits++ }
 	})
 	for i := range 5 {
