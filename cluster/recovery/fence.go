@@ -20,7 +20,7 @@ type fence struct {
 	// Ballot identifies the only recovery whose steps the node accepts. A recovery proceeds once all surviving nodes
 	// have accepted its ballot, so two recoveries cannot pick different replicas to rebuild a range from.
 	Ballot uint64       `json:"ballot"`
-	Lost   []ids.NodeID `json:"lost"` // the declared nodes of the member list, for surveys and for 0.5.0
+	Lost   []ids.NodeID `json:"lost"` // the declared nodes of the member list, for surveys and for bootstrap.Identity.LoadList
 	// Unfinished is set until the recovery has completed all steps.
 	Unfinished bool `json:"unfinished"`
 	// Doomed has the ranges that an unfinished recovery must rebuild, because it makes their survivors, on any node,

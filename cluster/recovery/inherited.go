@@ -71,10 +71,6 @@ func (r *run) planPurges(ctx context.Context, ranges []*Range, described []*pont
 				unsure = append(unsure, tenancy.Label(t))
 			}
 		}
-		node := g.Survivor.Node
-		if len(purges[g.ID]) > 0 && !r.reports[node].HasMarks {
-			return nil, r.refuseRelease(node)
-		}
 	}
 	if len(unsure) > 0 && !r.dropInherited {
 		return nil, r.refuseInherited(unsure)
@@ -82,27 +78,13 @@ func (r *run) planPurges(ctx context.Context, ranges []*Range, described []*pont
 	return purges, nil
 }
 
-// tenants reads them from the most up-to-date placement replica, which needs no quorum. 0.8.0 does not report them. Which
-// replica that is may change at any time while the group has quorum, so the group itself is asked then.
+// tenants reads them from the most up-to-date placement replica, which needs no quorum.
 func (r *run) tenants(ctx context.Context) ([]*pontoonpb.AuthTenant, error) {
-	node := r.Placement.Survivor.Node
-	if !r.reports[node].HasMarks {
-		if r.placementLost() {
-			return nil, r.refuseRelease(node)
-		}
-		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
-		defer cancel()
-		return r.s.cfg.Tenants(ctx)
-	}
 	resps, err := r.onSurvivors(ctx, stepInspect, []*Range{r.Placement})
 	if err != nil {
 		return nil, err
 	}
-	return resps[node].Tenants, nil
-}
-
-func (r *run) refuseRelease(node ids.NodeID) error {
-	return refuse("node %s runs a release that cannot keep a deleted tenant's keys from its successor: upgrade it and retry", r.name(node))
+	return resps[r.Placement.Survivor.Node].Tenants, nil
 }
 
 func (r *run) refuseInherited(tenants []string) error {

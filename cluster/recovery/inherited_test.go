@@ -1,15 +1,11 @@
 package recovery
 
 import (
-	"context"
-	"fmt"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
@@ -52,28 +48,5 @@ func TestPurgeDeletesOnlyOlderKeys(t *testing.T) {
 	}))
 	if !slices.Equal(left, []string{"a", "t/3", "u"}) {
 		t.Errorf("the keys are %v", left)
-	}
-}
-
-// The most up-to-date placement replica is on a node of 0.8.0. That stops a recovery only if the group has lost quorum.
-func TestTenantsDuringUpgrade(t *testing.T) {
-	desc := &ids.Descriptor{ID: ids.PlacementRange}
-	for i := range 3 {
-		desc.Replicas = append(desc.Replicas, ids.ReplicaDesc{Node: ids.NodeID(i + 1), Replica: ids.ReplicaID(i + 1)})
-	}
-	old := &Replica{Node: 1, ID: 1, Desc: desc, Voters: []uint64{1, 2, 3}}
-	current := func(context.Context) ([]*pontoonpb.AuthTenant, error) {
-		return []*pontoonpb.AuthTenant{{Name: "blue"}}, nil
-	}
-	r := &run{s: &Service{cfg: Config{Tenants: current}}, survey: &survey{
-		Plan:    &Plan{Placement: &Range{ID: desc.ID, Survivor: old, Newest: old}},
-		reports: map[ids.NodeID]*response{1: {}, 2: {HasMarks: true}},
-	}}
-	if tenants, err := r.tenants(t.Context()); err != nil || len(tenants) != 1 {
-		t.Errorf("with quorum: got %v, %v", tenants, err)
-	}
-	delete(r.reports, 2)
-	if _, err := r.tenants(t.Context()); !strings.Contains(fmt.Sprint(err), "upgrade it") {
-		t.Errorf("without quorum: got %v", err)
 	}
 }

@@ -42,8 +42,6 @@ type Config struct {
 	// roles that the node has heard of. Neither may need the placement group.
 	Members     func() []Member
 	AuthVersion func() uint64
-	// Tenants returns the current tenants. It needs the placement group.
-	Tenants func(ctx context.Context) ([]*pontoonpb.AuthTenant, error)
 	// Claims returns the revisions up to which the node's replicas are complete.
 	Claims func() ([]claimfile.Claim, error)
 	// Coordinated returns the attempts that this node may still commit or resolve.
@@ -147,7 +145,7 @@ type response struct {
 	Diverged  []ids.NodeID
 	Fence     fence
 	Seen      catalog.Counters
-	HasMarks  bool // false in 0.8.0, which lacks the step evidence, Tenants and Purges
+	HasMarks  bool // always true; a coordinator of 0.9.0 refuses to use a node without it
 	// The step survey sets the newest version that the node has heard of. The step inspect sets that of its placement
 	// replica, and puts that replica's nodes in Members.
 	AuthVersion uint64

@@ -126,7 +126,7 @@ func (r *run) inDoubt(ctx context.Context) ([]*pontoonpb.BatchInDoubt, error) {
 	reqs := map[ids.NodeID]*request{}
 	for _, g := range r.Ranges {
 		node := g.Survivor.Node
-		if reqs[node] == nil { // without targets, so that earlier releases ignore it; they have no such locks
+		if reqs[node] == nil {
 			reqs[node] = &request{Step: stepInspect, Outcomes: placed[r.Placement.Survivor.Node].Outcomes}
 		}
 		reqs[node].LocksOf = append(reqs[node].LocksOf, g.ID)

@@ -164,9 +164,6 @@ func (r *run) mustEnd(a openAttempt, atRisk []*Range) bool {
 func (r *run) collectEvidence(ctx context.Context, atRisk []*Range) (*evidence, error) {
 	reqs := map[ids.NodeID]*request{}
 	for node := range r.reports {
-		if !r.reports[node].HasMarks {
-			return nil, r.refusePartial("node %s runs a release that cannot check transactions; upgrade it and retry", r.name(node))
-		}
 		reqs[node] = &request{Step: stepEvidence}
 	}
 	for _, g := range r.Ranges {
@@ -218,7 +215,7 @@ func (r *run) recheckWhole(ctx context.Context) (err error) {
 	if err := r.checkWhole(ctx); err != nil {
 		return err
 	}
-	req := request{Step: stepReplay} // without targets, which earlier releases accept too
+	req := request{Step: stepReplay} // without targets, it only stores the clearances
 	for _, g := range r.targets() {
 		req.Cleared = append(req.Cleared, clearance{doomOf(g), g.Survivor.Node})
 	}

@@ -1,8 +1,6 @@
 package node
 
 import (
-	"context"
-
 	"github.com/pontoon-kv/pontoon/cluster/recovery"
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -18,10 +16,6 @@ func (f *frontend) openRecovery() (err error) {
 		Obstacle: n.registrar.recoveryObstacle, RefusedBy: n.guard.RefusedBy, Diverged: n.divergedPeers, Fence: n.peers.Fence,
 		Claims: claimRecorder(n).Claims, Coordinated: f.txns.Coordinated,
 		AuthVersion: func() uint64 { return max(n.users.Heard(), n.users.Copy().Version()) },
-		Tenants: func(ctx context.Context) ([]*pontoonpb.AuthTenant, error) {
-			users, err := n.users.Save(ctx)
-			return users.Tenants, err
-		},
 	})
 	return err
 }
