@@ -3,11 +3,9 @@ package bootstrap
 import (
 	"cmp"
 	"context"
-	"slices"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
-	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -16,8 +14,7 @@ import (
 // DefaultToken is etcd's default for --initial-cluster-token. Unrelated clusters share it, so it counts as no token.
 const DefaultToken = "etcd-cluster"
 
-// refusalCode is the code of a join that lacks consent. After any other rejection, a node of 0.8.0 would not try
-// its remaining addresses.
+// refusalCode is the code of a join that lacks consent. It tells the node to try its remaining addresses.
 const refusalCode = codes.Unauthenticated
 
 // Consent decides whether a node may add itself to the cluster, and so get a copy of its data. It catches a --join that
@@ -25,9 +22,8 @@ const refusalCode = codes.Unauthenticated
 //
 // Each member judges by its own flags. A stored token would survive restores and moves, and nobody could change it.
 type Consent struct {
-	// Token and Join are this member's --initial-cluster-token and --join.
+	// Token is this member's --initial-cluster-token.
 	Token string
-	Join  []string
 	// TokenRequired reports whether a join would bypass the authentication of clients.
 	TokenRequired func(context.Context) (bool, error)
 }
@@ -43,10 +39,6 @@ func (c *Consent) check(ctx context.Context, req *pontoonpb.IntroduceRequest) er
 		if own != offered {
 			return refusal(req, "the node has another --initial-cluster-token than this member", useToken)
 		}
-		return nil
-	}
-	// A node of 0.8.0 cannot send its token. If it were refused, a rollback that recreates a pod would never finish.
-	if req.GetToken() == "" && c.covers(req.GetPeerUrls()) {
 		return nil
 	}
 	required, err := c.TokenRequired(ctx)
@@ -69,19 +61,6 @@ func chosenToken(flag string) string {
 		return ""
 	}
 	return flag
-}
-
-// covers reports whether this member's --join leads to one of the peer URLs: it has that address, or the name of the
-// headless Service below which a pod has its name.
-func (c *Consent) covers(peerURLs []string) bool {
-	return slices.ContainsFunc(c.Join, func(join string) bool {
-		known, _ := listener.ParsePeer(join, false)
-		return slices.ContainsFunc(peerURLs, func(url string) bool {
-			addr, _ := listener.ParsePeer(url, false)
-			_, service, _ := strings.Cut(addr, ".")
-			return addr == known || service == known
-		})
-	})
 }
 
 func refusal(req *pontoonpb.IntroduceRequest, cause, remedy string) error {

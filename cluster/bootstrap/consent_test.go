@@ -24,9 +24,6 @@ func TestConsent(t *testing.T) {
 	const (
 		stranger = "http://10.0.0.9:2380"
 		added    = "http://10.0.0.2:2380"
-		listed   = "http://10.0.0.3:2380"
-		pod      = "http://kv-4.kv-peers.prod.svc:2380"
-		otherPod = "http://kv-4.kv-peers.staging.svc:2380"
 	)
 	for name, tc := range map[string]struct {
 		own, offered, url string
@@ -34,27 +31,22 @@ func TestConsent(t *testing.T) {
 		authErr           error
 		want              codes.Code
 	}{
-		"equal tokens":             {own: "a", offered: "a", url: stranger, auth: true},
-		"different tokens":         {own: "a", offered: "b", url: stranger, want: refusalCode},
-		"different tokens, listed": {own: "a", offered: "b", url: listed, want: refusalCode},
-		"default tokens":           {own: DefaultToken, offered: DefaultToken, url: stranger},
-		"only the member's":        {own: "a", offered: DefaultToken, url: stranger},
-		"only the node's":          {own: DefaultToken, offered: "b", url: stranger},
-		"auth, default tokens":     {own: DefaultToken, offered: DefaultToken, url: stranger, auth: true, want: refusalCode},
-		"auth, only the member's":  {own: "a", offered: DefaultToken, url: pod, auth: true, want: refusalCode},
-		"auth, only the node's":    {own: DefaultToken, offered: "b", url: stranger, auth: true, want: refusalCode},
-		"auth is unknown":          {own: "a", offered: DefaultToken, url: stranger, authErr: errors.New("no quorum"), want: codes.Unavailable},
-		"member add":               {own: "a", offered: "b", url: added, auth: true},
-		"probe":                    {own: "a", offered: "b", url: stranger, auth: true, probe: true, want: codes.NotFound},
-		"0.8.0":                    {own: "a", url: stranger},
-		"0.8.0, auth":              {own: "a", url: stranger, auth: true, want: refusalCode},
-		"0.8.0, auth, listed":      {own: "a", url: listed, auth: true},
-		"0.8.0, auth, pod":         {own: "a", url: pod, auth: true},
-		"0.8.0, auth, other pod":   {own: "a", url: otherPod, auth: true, want: refusalCode},
+		"equal tokens":            {own: "a", offered: "a", url: stranger, auth: true},
+		"different tokens":        {own: "a", offered: "b", url: stranger, want: refusalCode},
+		"default tokens":          {own: DefaultToken, offered: DefaultToken, url: stranger},
+		"only the member's":       {own: "a", offered: DefaultToken, url: stranger},
+		"only the node's":         {own: DefaultToken, offered: "b", url: stranger},
+		"auth, default tokens":    {own: DefaultToken, offered: DefaultToken, url: stranger, auth: true, want: refusalCode},
+		"auth, only the member's": {own: "a", offered: DefaultToken, url: stranger, auth: true, want: refusalCode},
+		"auth, only the node's":   {own: DefaultToken, offered: "b", url: stranger, auth: true, want: refusalCode},
+		"auth is unknown":         {own: "a", offered: DefaultToken, url: stranger, authErr: errors.New("no quorum"), want: codes.Unavailable},
+		"member add":              {own: "a", offered: "b", url: added, auth: true},
+		"probe":                   {own: "a", offered: "b", url: stranger, auth: true, probe: true, want: codes.NotFound},
+		"auth, earlier release":   {own: "a", url: stranger, auth: true, want: refusalCode},
 	} {
 		members := &memoryList{nodes: []placement.NodeInfo{{ID: 2, PeerURLs: []string{added}}}}
 		s := &JoinService{Members: members, Add: members.add, Consent: Consent{
-			Token: tc.own, Join: []string{"10.0.0.3:2380", "http://kv-peers.prod.svc:2380"}, TokenRequired: tokenRequired(tc.auth, tc.authErr),
+			Token: tc.own, TokenRequired: tokenRequired(tc.auth, tc.authErr),
 		}}
 		_, err := s.Admit(t.Context(), &pontoonpb.IntroduceRequest{Name: "new", PeerUrls: []string{tc.url}, Add: !tc.probe, Token: tc.offered})
 		if status.Code(err) != tc.want {

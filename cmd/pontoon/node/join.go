@@ -69,7 +69,7 @@ func (n *Node) AddMember(ctx context.Context, name string, peerURLs []string) (p
 func newJoinService(n *Node) *bootstrap.JoinService {
 	return &bootstrap.JoinService{
 		Self: n.id, Members: n.peers.Keeper, Add: n.client.AddNode, Alive: n.net.Alive, DefaultName: Default().Name,
-		Consent:   bootstrap.Consent{Token: n.cfg.InitialClusterToken, Join: n.cfg.Join, TokenRequired: n.joinNeedsToken},
+		Consent:   bootstrap.Consent{Token: n.cfg.InitialClusterToken, TokenRequired: n.joinNeedsToken},
 		BeforeAdd: func(ctx context.Context, peerURLs []string) error { return announce(ctx, n, peerURLs) },
 	}
 }
