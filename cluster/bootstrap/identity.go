@@ -19,13 +19,14 @@ type Identity struct {
 	Name      string     `json:"name"`
 	DiskID    uint64     `json:"disk_id"` // random: a wiped disk gets another one
 	Members   []Member   `json:"members"` // of the initial cluster, with their addresses
-	// List is nil until a node has stored one, and after a rollback to 0.5.0. Use LoadList and SaveList.
+	// List is nil until a node has stored one, and if 0.5.0 was the last to save the identity. Use LoadList and SaveList.
 	List *memberlist.List `json:"list,omitempty"`
-	// These are the parts of List that 0.5.0 reads: its voters, its lineage, its members and its removed nodes.
+	// SaveList copies these from List: its voters, its members and its removed nodes. 0.5.0 stored them instead of a list.
 	Placement []ids.NodeID `json:"placement"`
-	Rebuilds  uint64       `json:"rebuilds,omitempty"`
 	Peers     []Member     `json:"peers,omitempty"`
 	Former    []ids.NodeID `json:"former,omitempty"`
+	// Rebuilds is the lineage as 0.5.0 stored it. It is no longer updated, and counts only while List is nil.
+	Rebuilds uint64 `json:"rebuilds,omitempty"`
 	// Advertised is the value of --initial-advertise-peer-urls at the last start. If the node has data, the
 	// flag applies only if it has changed since.
 	Advertised []string `json:"advertised,omitempty"`

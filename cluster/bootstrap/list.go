@@ -12,13 +12,16 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// The node-local values in which 0.5.0 keeps further rejected nodes. Package recovery writes the second.
+// The node-local values that name further rejected nodes.
 const (
+	// excludedName has removed nodes that the identity of 0.5.0 may lack. It is no longer updated, but a removal
+	// is permanent, so what it has stays true until ResetList.
 	excludedName = "excluded"
+	// recoveryName is written by package recovery, before it declares the lost nodes in the member list.
 	recoveryName = "recovery"
 )
 
-// LoadList returns the member list, with all that 0.5.0 has stored before an upgrade or during a rollback.
+// LoadList returns the member list, with all that 0.5.0 or an interrupted recovery has stored outside of it.
 func (id *Identity) LoadList(e *storage.Engine) (*memberlist.List, error) {
 	l := id.List
 	if l == nil {
@@ -47,21 +50,20 @@ func readJSON(e *storage.Engine, name string, into any) error {
 	return json.Unmarshal(value, into)
 }
 
-// SaveList stores the identity with a member list, so that 0.5.0 can read it too.
+// SaveList stores the identity with a member list.
 func (id *Identity) SaveList(e *storage.Engine, l *memberlist.List) error {
-	id.List, id.Placement, id.Rebuilds, id.Peers, id.Former = l, l.Voters, l.Lineage, nil, l.Removed()
+	id.List = l
+	id.Placement = l.Voters
+	id.Former = l.Removed()
 	id.Removed = id.Removed || slices.Contains(id.Former, id.Node)
+	id.Peers = nil
 	// Without Peers, the next start tells others that this node has never been part of a running cluster.
 	if slices.ContainsFunc(l.Nodes, func(m placement.NodeInfo) bool { return m.DiskID != 0 }) {
 		for _, m := range l.Members() {
 			id.Peers = append(id.Peers, Member{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, DiskID: m.DiskID})
 		}
 	}
-	if err := id.Save(e); err != nil || len(id.Former) == 0 {
-		return err
-	}
-	excluded, _ := json.Marshal(id.Former) // 0.5.0 shortens Former, but not this
-	return e.SetNodeValue(excludedName, excluded)
+	return id.Save(e)
 }
 
 // ResetList replaces the member list with one that rejects no node, and has only this node and the given voter.

@@ -11,7 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// TestListAcrossReleases upgrades the values of 0.5.0, removes a node, rolls back, upgrades again, and salvages.
+// TestListAcrossReleases upgrades the values of 0.5.0, removes nodes, and salvages.
 func TestListAcrossReleases(t *testing.T) {
 	must := func(errs ...error) {
 		t.Helper()
@@ -37,9 +37,6 @@ func TestListAcrossReleases(t *testing.T) {
 			"peers":[{"ID":1,"DiskID":11},{"ID":2,"PeerURLs":["http://n2"],"DiskID":12},{"ID":3},{"ID":6}]}`)))
 	id, l := load([]ids.NodeID{4, 5, 7}, []ids.NodeID{6})
 	must(id.SaveList(e, l.Without([]ids.NodeID{3}, nil)))
-
-	id.List, id.Former = nil, []ids.NodeID{4, 7} // as 0.5.0 saves it
-	must(id.Save(e))
 	id, l = load([]ids.NodeID{3, 4, 5, 7}, []ids.NodeID{6})
 	if n := l.Node(2); l.Lineage != 1 || n.DiskID != 12 || !slices.Equal(n.PeerURLs, []string{"http://n2"}) {
 		t.Errorf("got %+v", l)
