@@ -73,7 +73,7 @@ func TestBaseRisesWhileRebasing(t *testing.T) {
 		src.revision = rec.BaseAtCut()
 		rec.Highest = src.revision
 		w.manual = true
-		w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
+		w.dst.put(RecordPrefix+"a", string(encode(rec)), 0)
 		w.must(w.cut(unlimited, stopSource))
 		w.checkCut()
 	})
@@ -104,7 +104,7 @@ func TestCopyOfEarlierReleaseNeedsRecopy(t *testing.T) {
 		w.manual = true
 		rec := w.record("a")
 		rec.InOrder = false
-		w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
+		w.dst.put(RecordPrefix+"a", string(encode(rec)), 0)
 		src.put("/r/x", "", 0)
 		w.follow(Following)
 		w.wantError(w.cut(unlimited, stopSource), "--unordered")

@@ -226,7 +226,7 @@ func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 			return err
 		}
 		rec.HeldTTL = unusedHeldTTL(rec.HeldTTL, others)
-		value := rec.encode()
+		value := encode(rec)
 		noneNewer := &pb.Compare{
 			Key: all.Start, RangeEnd: all.End, Target: pb.Compare_CREATE, Result: pb.Compare_LESS,
 			TargetUnion: &pb.Compare_CreateRevision{CreateRevision: revision + 1},

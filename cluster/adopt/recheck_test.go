@@ -186,7 +186,7 @@ func TestInterruptedRollbackKeepsChecks(t *testing.T) {
 		w.manual = true
 		rec := w.record("a")
 		rec.Phase, rec.Trusted, rec.Ahead, rec.Compared = Copying, 0, rec.Ahead+1, Point{}
-		w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
+		w.dst.put(RecordPrefix+"a", string(encode(rec)), 0)
 		restore()
 		src.revision += 1000
 		compactAll(src)

@@ -195,7 +195,7 @@ type Record struct {
 	// WitnessKept is set if the witness of a recopy stands for all keys. 0.8.0 had one only for those that it had scanned.
 	WitnessKept bool   `json:"witnessKept,omitempty"`
 	Diverged    string `json:"diverged,omitempty"`    // the evidence that the source has another history than the copy
-	Unexplained string `json:"unexplained,omitempty"` // the keys that the source may have lost; Diverged repeats it for 0.8.0
+	Unexplained string `json:"unexplained,omitempty"` // the keys that the source may have lost; Diverged repeats it, to stop the adoption
 
 	// Until Covered, no copy has written a key at or above Unwritten.
 	Unwritten []byte `json:"unwritten,omitempty"`
@@ -228,7 +228,8 @@ type Record struct {
 	Updated  time.Time `json:"updated"`
 	Yielded  bool      `json:"yielded,omitempty"` // the owner has stopped, so another need not wait
 
-	// 0.4.0 matches JSON names without case, and so reports this text as an invalid name.
+	// Needs is a text with which releases up to 0.9.0 made 0.4.0 reject the record. JSON names match without case, so
+	// without this field, the text would replace Name. DecodeRecord drops it.
 	Needs string `json:"NAME,omitempty"`
 
 	created int64 // the create revision, which tells adoptions with the same name apart
@@ -275,14 +276,6 @@ func (r *Record) CheckForce(allowPartial bool) error {
 	return nil
 }
 
-// encode makes 0.4.0 reject a record whose new fields it must not drop.
-func (r *Record) encode() []byte {
-	if r.Needs = ""; r.Phase != Done && (r.Fenced || r.Diverged != "" || r.User != "" || r.From.NewLeaseIDs) {
-		r.Needs = "this adoption needs a pontoon newer than 0.4.0"
-	}
-	return encode(r)
-}
-
 // DecodeRecord reads a key that begins with RecordPrefix.
 func DecodeRecord(kv *mvccpb.KeyValue) (r Record, err error) {
 	if err = json.Unmarshal(kv.Value, &r); err == nil {
@@ -291,6 +284,7 @@ func DecodeRecord(kv *mvccpb.KeyValue) (r Record, err error) {
 	if err != nil {
 		return r, fmt.Errorf("failed to read the adoption record %q: %w", kv.Key, err)
 	}
+	r.Needs = ""
 	r.Highest = max(r.Highest, r.Applied, r.Ahead) // 0.4.0 does not store it
 	r.created = kv.CreateRevision
 	r.stamp(kv.ModRevision)

@@ -183,7 +183,7 @@ func commitAll(ctx context.Context, all []*session, ops []*pb.RequestOp) (*pb.Tx
 	for _, s := range all {
 		s.rec.Previous, s.rec.Updated = s.revision, time.Now()
 		txn.Compare = append(txn.Compare, s.guards()...)
-		txn.Success = append(txn.Success, putOp([]byte(RecordPrefix+s.rec.Name), s.rec.encode(), 0))
+		txn.Success = append(txn.Success, putOp([]byte(RecordPrefix+s.rec.Name), encode(s.rec), 0))
 	}
 	if txn.Success = append(txn.Success, nest(ops)...); len(ops) > 1 && proto.Size(txn) > txnBytesMax {
 		return nil, rpctypes.ErrGRPCRequestTooLarge

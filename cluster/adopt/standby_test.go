@@ -1,9 +1,7 @@
 package adopt
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -112,7 +110,7 @@ func TestLostKeyIsNotTakenForDeleted(t *testing.T) {
 				rec := w.record("a")
 				rec.Witness, rec.WitnessKept = Witness{}, false // as if 0.8.0 had stopped within its first page
 				rec.Witness.note(&mvccpb.KeyValue{Key: []byte("~"), CreateRevision: 2, ModRevision: 2, Value: src.live["/r/~"].Value})
-				w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
+				w.dst.put(RecordPrefix+"a", string(encode(rec)), 0)
 			}
 			restore()
 			src.revision += 1000
@@ -302,14 +300,11 @@ func TestExposedPartialCopyCanBeForgotten(t *testing.T) {
 	})
 }
 
-func TestRelease04RejectsNewState(t *testing.T) {
-	for i, r := range []Record{{}, {Fenced: true, Phase: Done}, {Fenced: true}, {Diverged: "x"}, {Spec: Spec{User: "u"}}} {
-		r.Name = "a"
-		var old Spec
-		_, err := DecodeRecord(&mvccpb.KeyValue{Value: r.encode()})
-		if err = cmp.Or(err, json.Unmarshal(r.encode(), &old)); err != nil || (old.Check() == nil) != (i < 2) {
-			t.Errorf("record %d: %v; 0.4.0 reads the name %q", i, err, old.Name)
-		}
+// Releases up to 0.9.0 stored a text under NAME, which must not replace the name.
+func TestRecordWithNeeds(t *testing.T) {
+	r, err := DecodeRecord(&mvccpb.KeyValue{Value: []byte(`{"name":"a","NAME":"this adoption needs a pontoon newer than 0.4.0"}`)})
+	if err != nil || r.Name != "a" || r.Needs != "" {
+		t.Errorf("got %+v: %v", r, err)
 	}
 }
 
@@ -318,7 +313,7 @@ func TestCompactionDuringRollbackKeepsLeasedKeys(t *testing.T) {
 		rec := w.record("a")
 		rec.Ahead++
 		w.manual = true
-		w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
+		w.dst.put(RecordPrefix+"a", string(encode(rec)), 0)
 		src.down = true
 		w.interrupt(func(req any) bool {
 			r, _ := req.(*pb.RangeRequest)

@@ -11,7 +11,7 @@ import (
 func (w *world) rewriteAsRelease8() {
 	rec := w.record("a")
 	rec.InOrder, rec.Hidden, rec.Unexplained = false, false, ""
-	w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
+	w.dst.put(RecordPrefix+"a", string(encode(rec)), 0)
 }
 
 func isFollowing(r Record) bool { return r.Phase == Following }
