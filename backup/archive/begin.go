@@ -124,7 +124,7 @@ func (a *Archive) chooseBase(ctx context.Context, o *Options, p *position, newes
 	if !slices.Equal(newest.Recipients, o.Recipients) {
 		return full("the recipients have changed")
 	}
-	if o.Scheduled && newest.Order == orderUnchecked {
+	if o.Scheduled && newest.Order != orderChecked {
 		return full("an earlier release wrote to the chain without checking the order of its versions")
 	}
 	limit := deepScrub

@@ -10,13 +10,10 @@ import (
 // keeps all others until then.
 
 // The values of Manifest.Order. They describe a backup together with all that it builds on, so a chain that an earlier
-// release extends after a rollback becomes unchecked.
+// release has extended is unchecked. Releases up to 0.9.0 also wrote "mixed", which counts as unchecked.
 const (
 	orderUnchecked = ""
 	orderChecked   = "checked"
-	// orderMixed is unchecked too, but says that nodes of an earlier release still took part in the backup. Another full
-	// backup would be no better, and a schedule would repeat full backups throughout a rolling upgrade.
-	orderMixed = "mixed"
 )
 
 // unchecked reports whether a piece has versions whose order its writer did not check.
@@ -24,18 +21,13 @@ func (p Piece) unchecked() bool { return p.Name != "" && !p.OrderChecked }
 
 // orderOf returns Manifest.Order for the pieces that the nodes have returned. base is nil for a full backup.
 func orderOf(pieces []Piece, base *Manifest) string {
-	inherited := orderChecked
-	if base != nil {
-		inherited = base.Order
+	if base != nil && base.Order != orderChecked {
+		return orderUnchecked
 	}
-	earlierRelease := slices.ContainsFunc(pieces, func(p Piece) bool { return !p.OrderChecked })
-	switch {
-	case inherited == orderChecked && !slices.ContainsFunc(pieces, Piece.unchecked):
-		return orderChecked
-	case inherited != orderUnchecked && earlierRelease:
-		return orderMixed
+	if slices.ContainsFunc(pieces, Piece.unchecked) {
+		return orderUnchecked
 	}
-	return orderUnchecked
+	return orderChecked
 }
 
 // awaitsCheckedChain reports whether refs[:first] must not be pruned yet: some chain is unchecked, and no checked one

@@ -16,7 +16,7 @@ import (
 //
 //	s  a scheduled backup                       o  an increment by release 0.7.0, or its first backup
 //	r  a requested backup                       O  a full backup by release 0.7.0
-//	m  a scheduled backup with nodes of 0.7.0   R  a requested full backup
+//	m  an increment with the order "mixed"      R  a requested full backup
 //	u  like s, but only users have changed      x  verify finds that the last backup is corrupt
 func makeBackups(t *testing.T, c *cluster, steps string) string {
 	t.Helper()
@@ -33,15 +33,18 @@ func makeBackups(t *testing.T, c *cluster, steps string) string {
 			c.write(1)
 		}
 		o := c.options()
-		o.Scheduled = strings.ContainsRune("smu", step)
+		o.Scheduled = strings.ContainsRune("su", step)
 		o.Full = strings.ContainsRune("OR", step)
-		if step == 'm' {
-			o.Nodes = earlierNodes{cluster: c}
-		}
-		if strings.ContainsRune("oO", step) {
+		if strings.ContainsRune("oOm", step) {
 			m = saveAsEarlier(t, earlierNodes{cluster: c}, o)
 		} else {
 			m = save(t, c.a, o)
+		}
+		if step == 'm' {
+			m.Order = "mixed"
+			if err := c.a.putJSON(t.Context(), m.ref().name(manifestsDir), m); err != nil {
+				t.Fatal(err)
+			}
 		}
 		if m.Base == 0 {
 			kinds.WriteByte('F')
@@ -54,14 +57,13 @@ func makeBackups(t *testing.T, c *cluster, steps string) string {
 
 func TestScheduleReplacesUncheckedChain(t *testing.T) {
 	for steps, want := range map[string]string{
-		"ssus":    "Fiii",
-		"ooss":    "FiFi",
-		"ous":     "FFi",
-		"orrss":   "FiiFi",   // checked increments do not repair their base
-		"ssoss":   "FiiFi",   // a rollback, and another upgrade
-		"ommmsss": "FFiiiFi", // a rolling upgrade
-		"omumss":  "FFiiiF",
-		"smsss":   "FiiFi",
+		"ssus":  "Fiii",
+		"ooss":  "FiFi",
+		"ous":   "FFi",
+		"orrss": "FiiFi", // checked increments do not repair their base
+		"ssoss": "FiiFi", // a rollback, and another upgrade
+		"smss":  "FiFi",
+		"smrss": "FiiFi",
 	} {
 		c, a := inMemory()
 		if got := makeBackups(t, c, steps); got != want {
@@ -77,7 +79,6 @@ func TestPruneWaitsForCheckedChain(t *testing.T) {
 		"ooOo":  {deferred: 2},
 		"ooOr":  {deferred: 2},
 		"ooOs":  {dropped: 3},
-		"oom":   {deferred: 2},
 		"rrO":   {deferred: 2}, // the only checked chain would go
 		"ooRo":  {deferred: 2}, // release 0.7.0 has extended it
 		"ooORx": {deferred: 2},
