@@ -3,8 +3,7 @@
 // Judge.Check is the only place that does. Admin.Plan returns its verdict with a preview, and Admin.NodeState asks
 // for a new one before it changes anything. The command line and the console show that verdict, and add no rules.
 //
-// A Judge learns about the cluster only through the Admin service's queries. That lets the command line run it against
-// nodes of 0.8.0, which give no verdict, and which are drained during a rolling upgrade.
+// A Judge learns about the cluster only through the Admin service's queries.
 //
 //	judge.go         the verdict, and the objections that it is made of
 //	drain.go         whether a node can be stopped, and would come back

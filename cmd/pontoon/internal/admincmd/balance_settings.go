@@ -207,7 +207,7 @@ func (r replication) table() *settingTable {
 func (t *settingTable) addRangeLimit(ctx context.Context, a *cli.Conn) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	if p, err := a.Plan(ctx, &pontoonpb.PlanQuery{RangeLimit: true}); err == nil {
+	if p, err := a.Plan(ctx, &pontoonpb.PlanQuery{RangeLimit: true}); err == nil && p.RangeLimit != nil {
 		t.setRangeLimit(p.GetRangeLimit())
 	}
 }
@@ -217,8 +217,8 @@ func (t *settingTable) setRangeLimit(limit *pontoonpb.RangeLimit) {
 	for i := range t.Settings {
 		switch s := &t.Settings[i]; {
 		case s.Value != s.Default:
-		case s.Name == setting.SplitBytes.Name: // a leader of 0.6.0 reports no limit, and uses the fixed one
-			s.Effective = format(cmp.Or(limit.GetBytes(), uint64(setting.SplitBytes.Default)))
+		case s.Name == setting.SplitBytes.Name:
+			s.Effective = format(limit.GetBytes())
 			s.Automatic, s.Reason = limit.GetAutomatic(), limit.GetWhy()
 		case s.Name == setting.MergeBytes.Name && limit.GetAutomatic():
 			s.Effective = format(limit.GetMergeBytes())

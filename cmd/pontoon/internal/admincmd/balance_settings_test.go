@@ -40,7 +40,6 @@ func TestSettingsShowRangeLimit(t *testing.T) {
 		want  string
 	}{
 		{nil, automatic, "automatic (4 GiB) true, automatic (3 GiB) true"},
-		{nil, nil, "automatic (256 MiB) false, automatic () false"},
 		{settingsOfBalance{"splitBytes": []byte("1048576")}, &pontoonpb.RangeLimit{Bytes: 1 << 20}, "1.0 MiB () false, automatic () false"},
 	} {
 		table := replication{set: test.set}.table()

@@ -199,21 +199,21 @@ func TestReplicasPreviewNamesRules(t *testing.T) {
 	}
 }
 
-// judgingCluster is a cluster of the current release, which has a verdict of its own.
+// judgingCluster has a fixed verdict.
 type judgingCluster struct {
 	*fakeCluster
 	refusal string
 }
 
 func (c judgingCluster) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
-	p, err := c.fakeCluster.Plan(ctx, q)
+	p, err := unjudged{c.fakeCluster}.Plan(ctx, q)
 	if q.Suppose != nil {
 		p.Verdict = &pontoonpb.NodeVerdict{Refusal: c.refusal, SafeToStop: c.refusal == ""}
 	}
 	return p, err
 }
 
-// TestCommandsFollowVerdict: the server's verdict holds, even where a check by the command itself would differ.
+// TestCommandsFollowVerdict: the server's verdict holds, whatever the state of the cluster suggests.
 func TestCommandsFollowVerdict(t *testing.T) {
 	refusing := judgingCluster{newFakeCluster(), "the server knows better"}
 	addr := refusing.serveAs(t, refusing)
@@ -229,16 +229,18 @@ func TestCommandsFollowVerdict(t *testing.T) {
 	}
 }
 
-// TestDecommissionSeveralOnOldNode: a node of 0.8.0 takes one node in each request.
-func TestDecommissionSeveralOnOldNode(t *testing.T) {
+// TestChangeNeedsVerdict: a node older than 0.9.0 gives no verdict, and would make the change unchecked.
+func TestChangeNeedsVerdict(t *testing.T) {
 	f := newFakeCluster()
-	f.stuck = true
-	got := runLine(t, "node decommission n3 n4 --yes --no-wait", f.serve(t))
+	addr := f.serveAs(t, unjudged{f})
+	for _, line := range []string{"node drain n2", "node decommission n2", "node decommission n2 --lost"} {
+		if got := runLine(t, line+" --yes", addr); !strings.Contains(got, errNoVerdict.Error()) {
+			t.Errorf("%s: %s", line, got)
+		}
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, n := range f.nodes[2:] {
-		if n.Node.State != pontoonpb.NodeState_NODE_LEAVING {
-			t.Errorf("%s is %v after:\n%s", n.Node.Name, n.Node.State, got)
-		}
+	if state := f.nodes[1].Node.State; state != pontoonpb.NodeState_NODE_UP {
+		t.Errorf("n2 is %v", state)
 	}
 }

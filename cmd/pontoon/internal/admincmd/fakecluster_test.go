@@ -12,13 +12,13 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/cluster/nodechange"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -228,9 +228,7 @@ func (f *fakeCluster) RangeSplit(_ context.Context, r *pontoonpb.RangeSplitReque
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	key := keyOrLease(r.Key, r.Lease)
-	if r.RangeId != 0 && f.upgrade == "old" {
-		return nil, rpctypes.ErrGRPCEmptyKey
-	} else if r.RangeId != 0 {
+	if r.RangeId != 0 {
 		key = map[uint64][]byte{2: ids.LeaseKey(77), 4: ids.UserKey([]byte("t"))}[r.RangeId]
 	}
 	i := f.find(0, key)
@@ -333,7 +331,19 @@ func (f *fakeCluster) RangeMove(_ context.Context, r *pontoonpb.RangeMoveRequest
 	return resp, nil
 }
 
-func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+// Plan adds the server's verdict to the preview of a node's state.
+func (f *fakeCluster) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+	if q.Suppose == nil || len(q.Suppose.Labels) > 0 {
+		return unjudged{f}.Plan(ctx, q)
+	}
+	connected := func(ids.NodeID) bool { return false }
+	return nodechange.Judge{Cluster: unjudged{f}, Connected: connected}.Check(ctx, q)
+}
+
+// unjudged is the cluster without verdicts.
+type unjudged struct{ *fakeCluster }
+
+func (f unjudged) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.reportsIn--; f.reportsIn == 0 {
@@ -468,15 +478,11 @@ func (f *fakeCluster) shift(r *pontoonpb.RangeInfo, from, to uint64) bool {
 	return false
 }
 
-// NodeState is that of 0.8.0, which checks no drain and takes one node at a time. Its previews have no verdict either.
 func (f *fakeCluster) NodeState(_ context.Context, s *pontoonpb.SetNodeState) (*pontoonpb.Recorded, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(s.Others) > 0 {
-		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: others is only for previews")
-	}
 	for _, n := range f.nodes {
-		if n.Node.Id == s.Node {
+		if n.Node.Id == s.Node || slices.Contains(s.Others, n.Node.Id) {
 			n.Node.State = s.State
 		}
 	}

@@ -132,7 +132,7 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 }
 
 // printRemoved says whether the nodes' data is still needed. A node is removed without its audit files if it stays
-// unreachable, or if it or the placement leader runs 0.8.0. A slow copy may lack the last records.
+// unreachable. A slow copy may lack the last records.
 func (r *removal) printRemoved() {
 	var uncopied []string
 	for _, id := range r.ids {
@@ -143,7 +143,7 @@ func (r *removal) printRemoved() {
 	if len(uncopied) > 0 {
 		printLines(r.out, r.names()+r.pick(" was", " were")+" removed from the cluster.",
 			"Warning: keep the audit directory of "+strings.Join(uncopied, ", ")+": it may have the only copy. "+
-				"A complete copy needs a node that responds quickly, and 0.9.0 or later on it and the placement leader.")
+				"A complete copy needs a node that responds quickly.")
 		return
 	}
 	printLines(r.out, r.names()+r.pick(" was removed from the cluster. Its process exits, and you can delete its data.",

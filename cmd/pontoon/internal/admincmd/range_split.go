@@ -14,7 +14,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 func newRangeSplitCommand() *cobra.Command {
@@ -89,9 +88,6 @@ func warnOfRangeID(ctx context.Context, cmd *cobra.Command, a *cli.Conn, arg str
 // splitAtChosenKey lets the cluster choose a key, and splits at the one that it has previewed.
 func splitAtChosenKey(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, id uint64) error {
 	resp, err := a.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{RangeId: id, Preview: true})
-	if errors.Is(rpctypes.Error(err), rpctypes.ErrEmptyKey) { // 0.6.0 ignores the range
-		return errors.New("this node's release cannot choose a split key: upgrade it, or pass a key")
-	}
 	if err != nil {
 		return err
 	}
