@@ -42,8 +42,8 @@ func (p fakeProcess) Part(_ context.Context, name string) ([]byte, error) {
 	return fmt.Appendf(nil, "%s of n%d", name, p.node), nil
 }
 
-// withNodes runs f on a cluster of four nodes with the names n1 to n4. The version of n3 knows none of the
-// questions, and n4 does not answer.
+// withNodes runs f on a cluster of four nodes with the names n1 to n4. n3 responds with an error, and n4 does not
+// answer.
 func withNodes(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 4, "m")
@@ -68,7 +68,9 @@ func withNodes(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 			handle := clienttest.Handler(n.services.HandleNode)
 			switch id {
 			case 3:
-				handle = func(_ ids.NodeID, _ []byte, reply func([]byte, error)) { reply(nil, nil) }
+				handle = func(_ ids.NodeID, _ []byte, reply func([]byte, error)) {
+					reply(nil, status.Error(codes.Internal, "broken"))
+				}
 			case 4:
 				handle = func(ids.NodeID, []byte, func([]byte, error)) {}
 			}
@@ -79,7 +81,7 @@ func withNodes(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 }
 
 // unheard are the errors of a question to all nodes.
-const unheard = "[node n3 runs a release that cannot report this; upgrade it node n4 did not respond in time]"
+const unheard = "[node n3 returned an error: broken node n4 did not respond in time]"
 
 // TestSlow: any node knows the slow requests of all, the newest first, and which nodes have not answered.
 func TestSlow(t *testing.T) {
@@ -156,7 +158,7 @@ func TestNodeProcess(t *testing.T) {
 		}{
 			{&pontoonpb.NodeLogRequest{Level: "debug"}, codes.InvalidArgument, "missing duration"},
 			{&pontoonpb.NodeLogRequest{Node: 2, Level: "loud", ForMs: 1}, codes.FailedPrecondition, "loud"},
-			{&pontoonpb.NodeLogRequest{Node: 3}, codes.Unimplemented, "upgrade it"},
+			{&pontoonpb.NodeLogRequest{Node: 3}, codes.Internal, "broken"},
 			{&pontoonpb.NodeLogRequest{Node: 4}, codes.Unavailable, "n4 did not respond in time"},
 		} {
 			_, err := admin.NodeLog(t.Context(), tc.req)

@@ -15,6 +15,8 @@ import (
 	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/router/clienttest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // bookOf lists members n1, n2, …
@@ -30,8 +32,8 @@ func (b bookOf) Members(context.Context, bool) (all []Member, _ error) {
 	return all, nil
 }
 
-// TestAudit: any node answers for all. What it cannot know it says: one node records less, one is older
-// than the audit log, and one does not answer.
+// TestAudit: any node answers for all. What it cannot know it says: one node records less, one fails,
+// and one does not answer.
 func TestAudit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 5)
@@ -50,7 +52,9 @@ func TestAudit(t *testing.T) {
 			handle := clienttest.Handler(n.services.HandleNode)
 			switch id {
 			case 4:
-				handle = func(_ ids.NodeID, _ []byte, reply func([]byte, error)) { reply(nil, nil) }
+				handle = func(_ ids.NodeID, _ []byte, reply func([]byte, error)) {
+					reply(nil, status.Error(codes.Internal, "broken"))
+				}
 			case 5:
 				handle = func(ids.NodeID, []byte, func([]byte, error)) {}
 			}
@@ -76,7 +80,7 @@ func TestAudit(t *testing.T) {
 		}
 		want := "not recorded on n2: no puts, deletes, transactions and leases, " +
 			"because of --audit=changes\n" +
-			"node n4 returned an error: its version has no audit log\n" +
+			"node n4 returned an error: broken\n" +
 			"node n5 did not respond in time"
 		if got := strings.Join(resp.Errors, "\n"); got != want {
 			t.Errorf("errors\n%s\nwant\n%s", got, want)

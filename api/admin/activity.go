@@ -42,10 +42,9 @@ func rowsOf(r *pontoonpb.ActivityRequest) int {
 	return min(cmp.Or(int(r.GetLimit()), activityRows), activityRowsMax)
 }
 
-// askActivity asks all nodes, for nodeTimeout at most. take returns false if the node does not know the
-// question. The result names the nodes that have not answered.
+// askActivity asks all nodes, for nodeTimeout at most. The result names the nodes that have not answered.
 func (s *Service) askActivity(
-	parent context.Context, req *pontoonpb.NodeStatusRequest, take func(*pontoonpb.NodeStatusResponse) bool,
+	parent context.Context, req *pontoonpb.NodeStatusRequest, take func(*pontoonpb.NodeStatusResponse),
 ) (errs []string, err error) {
 	members, err := s.deps.Cluster.Members(parent, false)
 	if err != nil {
@@ -54,9 +53,7 @@ func (s *Service) askActivity(
 	ctx, cancel := context.WithTimeout(parent, nodeTimeout)
 	defer cancel()
 	failed := s.askAll(ctx, members, req, func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
-		if !take(resp) {
-			return errOlderNode
-		}
+		take(resp)
 		return nil
 	})
 	return s.unanswered(parent, failed), nil
@@ -69,10 +66,9 @@ func (s *Service) Slow(
 	out = &pontoonpb.SlowResponse{}
 	var partial []string
 	out.Errors, err = s.askActivity(ctx, &pontoonpb.NodeStatusRequest{Slow: r},
-		func(resp *pontoonpb.NodeStatusResponse) bool {
+		func(resp *pontoonpb.NodeStatusResponse) {
 			out.Requests = append(out.Requests, resp.Slow.GetRequests()...)
 			partial = append(partial, resp.Slow.GetErrors()...)
-			return resp.Slow != nil
 		})
 	if err != nil {
 		return nil, err
@@ -103,10 +99,9 @@ func (s *Service) Watchers(
 ) (out *pontoonpb.WatchersResponse, err error) {
 	out = &pontoonpb.WatchersResponse{}
 	out.Errors, err = s.askActivity(ctx, &pontoonpb.NodeStatusRequest{Watchers: r},
-		func(resp *pontoonpb.NodeStatusResponse) bool {
+		func(resp *pontoonpb.NodeStatusResponse) {
 			out.Watchers = append(out.Watchers, resp.Watchers.GetWatchers()...)
 			out.Total += resp.Watchers.GetTotal()
-			return resp.Watchers != nil
 		})
 	if err != nil {
 		return nil, err
@@ -141,10 +136,9 @@ func (s *Service) Transactions(
 	out = &pontoonpb.TransactionsResponse{}
 	var partial []string
 	out.Errors, err = s.askActivity(ctx, &pontoonpb.NodeStatusRequest{Transactions: r},
-		func(resp *pontoonpb.NodeStatusResponse) bool {
+		func(resp *pontoonpb.NodeStatusResponse) {
 			out.Transactions = append(out.Transactions, resp.Transactions.GetTransactions()...)
 			partial = append(partial, resp.Transactions.GetErrors()...)
-			return resp.Transactions != nil
 		})
 	if err != nil {
 		return nil, err

@@ -2,14 +2,10 @@ package admin
 
 import (
 	"context"
-	"errors"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
-
-// errOlderNode says that a node does not support a request. Its text follows the node's name.
-var errOlderNode = errors.New("runs a release that cannot report this; upgrade it")
 
 // askAll asks nodes at once, and calls take with each answer. The result has the nodes whose answer did not
 // come before ctx ended, or was refused by take, and why.

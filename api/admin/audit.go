@@ -35,9 +35,6 @@ func (s *Service) Audit(
 	var answers []audit.Answer
 	failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Audit: r},
 		func(m *Member, resp *pontoonpb.NodeStatusResponse) error {
-			if resp.Audit == nil {
-				return status.Error(codes.Unimplemented, "its version has no audit log")
-			}
 			answers = append(answers, audit.Answer{Node: m.Name, Response: resp.Audit})
 			return nil
 		})

@@ -69,11 +69,8 @@ func (s *Service) chooseSplit(parent context.Context, id uint64) (key []byte, wh
 	var proposals []*pontoonpb.SplitProposal
 	failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Ranges: []uint64{id}, ProposeSplit: true},
 		func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
-			switch {
-			case resp.Refused != "":
+			if resp.Refused != "" {
 				return status.Error(codes.Unavailable, resp.Refused)
-			case resp.Split == nil:
-				return errOlderNode
 			}
 			proposals = append(proposals, resp.Split)
 			return nil

@@ -118,13 +118,9 @@ func (s *Service) Rooms(ctx context.Context) map[ids.NodeID]*pontoonpb.NodeRoom 
 	if err != nil {
 		return nil
 	}
-	// 0.8.0 ignores Room. Without a range in the request, it would describe all its replicas.
-	req := &pontoonpb.NodeStatusRequest{Room: true, Ranges: []uint64{uint64(ids.SystemRange)}}
 	rooms := map[ids.NodeID]*pontoonpb.NodeRoom{}
-	s.askAll(ctx, members, req, func(m *Member, resp *pontoonpb.NodeStatusResponse) error {
-		if resp.Room != nil {
-			rooms[m.ID] = resp.Room
-		}
+	s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Room: true}, func(m *Member, resp *pontoonpb.NodeStatusResponse) error {
+		rooms[m.ID] = resp.Room
 		return nil
 	})
 	return rooms

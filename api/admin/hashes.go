@@ -94,8 +94,7 @@ func collectHashes(
 
 func (p *hashPoller) poll(ctx context.Context, r *polledReplica) {
 	ctx, r.cancel = context.WithTimeout(ctx, r.timeout)
-	// Without Poll, a node of 0.8.0 would hold the query until it has the hash.
-	q := &pontoonpb.HashQuery{RangeId: uint64(p.id), Replica: r.out.Replica, Index: p.index, Poll: true}
+	q := &pontoonpb.HashQuery{RangeId: uint64(p.id), Replica: r.out.Replica, Index: p.index}
 	p.ask(ctx, ids.NodeID(r.out.Node), &pontoonpb.NodeStatusRequest{Hash: q}, func(resp *pontoonpb.NodeStatusResponse, err error) {
 		p.answers <- hashAnswer{from: r, hash: resp.GetHash(), err: err, expired: ctx.Err() != nil || router.IsContext(err)}
 	})
@@ -113,9 +112,6 @@ func (p *hashPoller) settles(a hashAnswer) bool {
 	case a.err != nil:
 		r.out.Error = whyNoAnswer(a.err)
 		return r.advanced.IsZero() // a node that is down delays nothing, and a reconnection wastes no work
-	case a.hash == nil:
-		r.out.Error = "the node runs an older version that does not support hashing"
-		return true
 	case a.hash.Progress == 0:
 		r.out.Hash, r.out.Error, p.advanced = a.hash.Hash, a.hash.Error, time.Now()
 		return true

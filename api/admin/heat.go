@@ -62,7 +62,7 @@ func (s *Service) askHeat(
 	failed = s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Heat: r},
 		func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
 			if resp.Heat == nil {
-				return errOlderNode
+				return status.Error(codes.InvalidArgument, "invalid heat request")
 			}
 			nodes = append(nodes, resp.Heat)
 			return nil

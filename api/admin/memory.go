@@ -38,9 +38,6 @@ func (s *Service) Memory(
 	out := &pontoonpb.MemoryResponse{}
 	failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Memory: true},
 		func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
-			if resp.Memory == nil {
-				return errOlderNode
-			}
 			out.Nodes = append(out.Nodes, resp.Memory)
 			return nil
 		})

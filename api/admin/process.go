@@ -32,9 +32,6 @@ func (s *Service) NodeLog(
 		return nil, status.Error(codes.InvalidArgument, "pontoon: missing duration: set for_ms")
 	}
 	resp, err := s.askOne(ctx, ids.NodeID(r.Node), nodeTimeout, &pontoonpb.NodeStatusRequest{Log: r})
-	if err == nil && resp.Log == nil {
-		err = errNotKnown
-	}
 	return resp.GetLog(), err
 }
 
@@ -43,13 +40,8 @@ func (s *Service) NodeDebug(
 	ctx context.Context, r *pontoonpb.NodeDebugRequest,
 ) (*pontoonpb.NodeDebugResponse, error) {
 	resp, err := s.askOne(ctx, ids.NodeID(r.Node), partTimeout, &pontoonpb.NodeStatusRequest{Debug: r})
-	if err == nil && resp.Debug == nil {
-		err = errNotKnown
-	}
 	return resp.GetDebug(), err
 }
-
-var errNotKnown = status.Error(codes.Unimplemented, "pontoon: this node's release does not support the request; upgrade it")
 
 // askOne asks one node, and waits for its answer. Node 0 is this one.
 func (s *Service) askOne(

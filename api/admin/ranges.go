@@ -176,8 +176,6 @@ func (s *Service) nodeName(ctx context.Context, node ids.NodeID) string {
 func whyNoAnswer(err error) string {
 	var typed *ids.UnavailableError
 	switch {
-	case errors.Is(err, errOlderNode):
-		return err.Error()
 	case errors.As(err, &typed):
 		return "is not responding: it is " + typed.Reason
 	case router.IsContext(err):

@@ -30,11 +30,10 @@ func (u usageServer) UserUsage(ctx context.Context, r *pontoonpb.ActivityRequest
 func (s *Service) LoadByUser(ctx context.Context) (usage.Table, []string, error) {
 	req := &pontoonpb.NodeStatusRequest{Users: &pontoonpb.ActivityRequest{}}
 	users := usage.Table{}
-	errs, err := s.askActivity(ctx, req, func(resp *pontoonpb.NodeStatusResponse) bool {
+	errs, err := s.askActivity(ctx, req, func(resp *pontoonpb.NodeStatusResponse) {
 		for _, row := range resp.Users.GetUsers() {
 			users.Add(row)
 		}
-		return resp.Users != nil
 	})
 	return users, errs, err
 }
