@@ -24,12 +24,10 @@ const (
 	callStart      protowire.Number = 6
 	callEnd        protowire.Number = 7
 	callSkipCount  protowire.Number = 8
-	callPieces     protowire.Number = 9
 	callAuth       protowire.Number = 10
 	callBytes      protowire.Number = 11
 	callTrace      protowire.Number = 12
 	callTimeout    protowire.Number = 14
-	callTop        protowire.Number = 15
 	callLeader     protowire.Number = 17
 	callIndex      protowire.Number = 18
 	callParts      protowire.Number = 19
@@ -81,10 +79,6 @@ func encodeCall(
 	}
 	if part.bytes > 0 {
 		uint(callBytes, uint64(part.bytes))
-	}
-	if kind == pontoonpb.RangeCall_RANGE {
-		uint(callPieces, 1)
-		uint(callTop, 1)
 	}
 	if part.auth != 0 {
 		uint(callAuth, part.auth)

@@ -99,7 +99,6 @@ func pastToProto(past *rangegroup.Past) *pontoonpb.FeedVersions {
 		RangeId: uint64(past.Range), Generation: uint64(past.Generation), Index: past.Index,
 		Start: past.Span.Start, End: past.Span.End, From: int64(past.From), To: int64(past.To),
 		Previous: past.Previous, Keys: past.Keys, KeysOnly: past.KeysOnly,
-		PagesPrevious: past.Previous, // 0.8.0 reads it
 	}
 }
 
