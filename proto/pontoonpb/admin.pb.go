@@ -2205,14 +2205,14 @@ func (x *NodeStatusRequest) GetRoom() bool {
 	return false
 }
 
-// HashQuery asks for the hash that a replica took at an index, or has the replica serve nothing any more.
+// HashQuery asks for the hash that a replica took at an index, or has the replica serve nothing any more. The node
+// responds within a second, even if the hash is not ready.
 type HashQuery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	Replica       uint64                 `protobuf:"varint,2,opt,name=replica,proto3" json:"replica,omitempty"`
 	Index         uint64                 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
 	Fence         bool                   `protobuf:"varint,4,opt,name=fence,proto3" json:"fence,omitempty"`
-	Poll          bool                   `protobuf:"varint,5,opt,name=poll,proto3" json:"poll,omitempty"` // respond within a second, even if the hash is not ready. 0.6.0 waits for the hash instead
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2275,22 +2275,15 @@ func (x *HashQuery) GetFence() bool {
 	return false
 }
 
-func (x *HashQuery) GetPoll() bool {
-	if x != nil {
-		return x.Poll
-	}
-	return false
-}
-
 type NodeStatusResponse struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Node         uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	Replicas     []*ReplicaStatus       `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	Hash         *ReplicaHash           `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`
-	HasRoom      bool                   `protobuf:"varint,4,opt,name=has_room,json=hasRoom,proto3" json:"has_room,omitempty"` // the node takes more data; older ones never say so
-	Audit        *AuditResponse         `protobuf:"bytes,5,opt,name=audit,proto3" json:"audit,omitempty"`                     // older nodes never send it
-	Memory       *NodeMemory            `protobuf:"bytes,6,opt,name=memory,proto3" json:"memory,omitempty"`                   // older nodes never send it
-	Heat         *HeatNode              `protobuf:"bytes,7,opt,name=heat,proto3" json:"heat,omitempty"`                       // older nodes never send what follows
+	HasRoom      bool                   `protobuf:"varint,4,opt,name=has_room,json=hasRoom,proto3" json:"has_room,omitempty"` // the node takes more data
+	Audit        *AuditResponse         `protobuf:"bytes,5,opt,name=audit,proto3" json:"audit,omitempty"`
+	Memory       *NodeMemory            `protobuf:"bytes,6,opt,name=memory,proto3" json:"memory,omitempty"`
+	Heat         *HeatNode              `protobuf:"bytes,7,opt,name=heat,proto3" json:"heat,omitempty"`
 	Slow         *SlowResponse          `protobuf:"bytes,8,opt,name=slow,proto3" json:"slow,omitempty"`
 	Watchers     *WatchersResponse      `protobuf:"bytes,9,opt,name=watchers,proto3" json:"watchers,omitempty"`
 	Transactions *TransactionsResponse  `protobuf:"bytes,10,opt,name=transactions,proto3" json:"transactions,omitempty"`
@@ -2300,10 +2293,10 @@ type NodeStatusResponse struct {
 	Refused      string                 `protobuf:"bytes,13,opt,name=refused,proto3" json:"refused,omitempty"`                          // why the node does not do what log or debug asks for
 	OldestRead   int64                  `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"` // the least revision that a stream or watcher of the node still reads; 0: unknown
 	Users        *UserUsageResponse     `protobuf:"bytes,31,opt,name=users,proto3" json:"users,omitempty"`
-	Split        *SplitProposal         `protobuf:"bytes,40,opt,name=split,proto3" json:"split,omitempty"` // 0.6.0 never sends it
-	// With oldest_read: the compaction floor below which the node can no longer keep history for readers. 0.8.0 never sends it.
+	Split        *SplitProposal         `protobuf:"bytes,40,opt,name=split,proto3" json:"split,omitempty"`
+	// With oldest_read: the compaction floor below which the node can no longer keep history for readers.
 	ExpiredFloor  int64     `protobuf:"varint,32,opt,name=expired_floor,json=expiredFloor,proto3" json:"expired_floor,omitempty"`
-	Room          *NodeRoom `protobuf:"bytes,33,opt,name=room,proto3" json:"room,omitempty"` // 0.8.0 never sends it
+	Room          *NodeRoom `protobuf:"bytes,33,opt,name=room,proto3" json:"room,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3079,13 +3072,12 @@ const file_admin_proto_rawDesc = "" +
 	"oldestRead\x120\n" +
 	"\x05users\x18\x1f \x01(\v2\x1a.pontoonpb.ActivityRequestR\x05users\x12#\n" +
 	"\rpropose_split\x18( \x01(\bR\fproposeSplit\x12\x12\n" +
-	"\x04room\x18  \x01(\bR\x04room\"\x80\x01\n" +
+	"\x04room\x18  \x01(\bR\x04room\"r\n" +
 	"\tHashQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x14\n" +
-	"\x05fence\x18\x04 \x01(\bR\x05fence\x12\x12\n" +
-	"\x04poll\x18\x05 \x01(\bR\x04poll\"\xd3\x06\n" +
+	"\x05fence\x18\x04 \x01(\bR\x05fenceJ\x04\b\x05\x10\x06\"\xd3\x06\n" +
 	"\x12NodeStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x124\n" +
 	"\breplicas\x18\x02 \x03(\v2\x18.pontoonpb.ReplicaStatusR\breplicas\x12*\n" +

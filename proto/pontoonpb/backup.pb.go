@@ -135,7 +135,7 @@ type BackupWrite struct {
 	From       int64                  `protobuf:"varint,6,opt,name=from,proto3" json:"from,omitempty"` // only later versions; 0: all from the floor on
 	Floor      int64                  `protobuf:"varint,7,opt,name=floor,proto3" json:"floor,omitempty"`
 	To         int64                  `protobuf:"varint,8,opt,name=to,proto3" json:"to,omitempty"`
-	// If the keys take more bytes than this, the node may respond with cuts. 0: it must write the piece, as 0.6.0 always does.
+	// If the keys take more bytes than this, the node may respond with cuts. 0: it must write the piece.
 	DivideAbove   int64 `protobuf:"varint,9,opt,name=divide_above,json=divideAbove,proto3" json:"divide_above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -242,11 +242,11 @@ type BackupPiece struct {
 	Size     int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
 	Sha256   []byte                 `protobuf:"bytes,4,opt,name=sha256,proto3" json:"sha256,omitempty"`
 	Versions int64                  `protobuf:"varint,5,opt,name=versions,proto3" json:"versions,omitempty"`
-	Summary  []byte                 `protobuf:"bytes,6,opt,name=summary,proto3" json:"summary,omitempty"` // for the manifest; earlier releases send none
+	Summary  []byte                 `protobuf:"bytes,6,opt,name=summary,proto3" json:"summary,omitempty"` // for the manifest
 	// If set, nothing was written: the keys are to be requested again in parts, which are divided at these addressed keys.
 	Cuts          [][]byte `protobuf:"bytes,7,rep,name=cuts,proto3" json:"cuts,omitempty"`
-	OrderChecked  bool     `protobuf:"varint,8,opt,name=order_checked,json=orderChecked,proto3" json:"order_checked,omitempty"` // the node has checked the order of the versions, which releases up to 0.7.0 do not
-	LastWrite     int64    `protobuf:"varint,9,opt,name=last_write,json=lastWrite,proto3" json:"last_write,omitempty"`          // the revision of the newest version; releases up to 0.8.0 send none
+	OrderChecked  bool     `protobuf:"varint,8,opt,name=order_checked,json=orderChecked,proto3" json:"order_checked,omitempty"` // the node has checked the order of the versions
+	LastWrite     int64    `protobuf:"varint,9,opt,name=last_write,json=lastWrite,proto3" json:"last_write,omitempty"`          // the revision of the newest version
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

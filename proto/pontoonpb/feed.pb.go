@@ -241,16 +241,11 @@ type FeedOpen struct {
 	Generation   uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
 	Token        uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`               // the caller's subscriptions with the same token share a stream; never 0
 	Subscription uint64                 `protobuf:"varint,4,opt,name=subscription,proto3" json:"subscription,omitempty"` // names it within the stream
-	// If set, only events in this span are sent. Later releases than 0.3 use FeedFilter instead.
-	Start []byte `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
-	End   []byte `protobuf:"bytes,6,opt,name=end,proto3" json:"end,omitempty"`
-	// Asks for the previous versions of the events in this span.
-	PreviousStart  []byte `protobuf:"bytes,7,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
-	PreviousEnd    []byte `protobuf:"bytes,8,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
-	PagesPrevious  bool   `protobuf:"varint,9,opt,name=pages_previous,json=pagesPrevious,proto3" json:"pages_previous,omitempty"`     // except for large deletions, for which the caller uses FeedPrevious.more_keys
-	PreviousDeltas bool   `protobuf:"varint,10,opt,name=previous_deltas,json=previousDeltas,proto3" json:"previous_deltas,omitempty"` // the caller understands FeedEvent.delta; release 0.6 does not
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Asks for the previous versions of the events in this span, except for large deletions: see FeedPrevious.more_keys.
+	PreviousStart []byte `protobuf:"bytes,7,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
+	PreviousEnd   []byte `protobuf:"bytes,8,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FeedOpen) Reset() {
@@ -311,20 +306,6 @@ func (x *FeedOpen) GetSubscription() uint64 {
 	return 0
 }
 
-func (x *FeedOpen) GetStart() []byte {
-	if x != nil {
-		return x.Start
-	}
-	return nil
-}
-
-func (x *FeedOpen) GetEnd() []byte {
-	if x != nil {
-		return x.End
-	}
-	return nil
-}
-
 func (x *FeedOpen) GetPreviousStart() []byte {
 	if x != nil {
 		return x.PreviousStart
@@ -339,26 +320,10 @@ func (x *FeedOpen) GetPreviousEnd() []byte {
 	return nil
 }
 
-func (x *FeedOpen) GetPagesPrevious() bool {
-	if x != nil {
-		return x.PagesPrevious
-	}
-	return false
-}
-
-func (x *FeedOpen) GetPreviousDeltas() bool {
-	if x != nil {
-		return x.PreviousDeltas
-	}
-	return false
-}
-
 type FeedOpened struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`           // of the stream, among those of the answering process
-	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`     // batches of greater indices follow
-	Shared        bool                   `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`   // always set; release 0.3 requires it
-	Filters       bool                   `protobuf:"varint,4,opt,name=filters,proto3" json:"filters,omitempty"` // FeedFilter is supported; release 0.3 does not set it
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`       // of the stream, among those of the answering process
+	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // batches of greater indices follow
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -405,20 +370,6 @@ func (x *FeedOpened) GetIndex() uint64 {
 		return x.Index
 	}
 	return 0
-}
-
-func (x *FeedOpened) GetShared() bool {
-	if x != nil {
-		return x.Shared
-	}
-	return false
-}
-
-func (x *FeedOpened) GetFilters() bool {
-	if x != nil {
-		return x.Filters
-	}
-	return false
 }
 
 // FeedFilter changes which events a subscription delivers. A span stays until it is removed as often as it was added.
@@ -613,13 +564,10 @@ func (x *FeedFiltered) GetSkipped() int64 {
 // FeedNext polls a stream. It is answered as soon as there are batches, and with none after a while. Whatever was answered
 // before must have arrived: there is no second copy.
 type FeedNext struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Unused.
-	PreviousStart []byte              `protobuf:"bytes,2,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
-	PreviousEnd   []byte              `protobuf:"bytes,3,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
-	PauseUs       uint32              `protobuf:"varint,4,opt,name=pause_us,json=pauseUs,proto3" json:"pause_us,omitempty"` // the least time between two answers
-	Previous      []*FeedPreviousSpan `protobuf:"bytes,5,rep,name=previous,proto3" json:"previous,omitempty"`               // of the subscriptions for which it has changed
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	PauseUs       uint32                 `protobuf:"varint,4,opt,name=pause_us,json=pauseUs,proto3" json:"pause_us,omitempty"` // the least time between two answers
+	Previous      []*FeedPreviousSpan    `protobuf:"bytes,5,rep,name=previous,proto3" json:"previous,omitempty"`               // of the subscriptions for which it has changed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -659,20 +607,6 @@ func (x *FeedNext) GetId() uint64 {
 		return x.Id
 	}
 	return 0
-}
-
-func (x *FeedNext) GetPreviousStart() []byte {
-	if x != nil {
-		return x.PreviousStart
-	}
-	return nil
-}
-
-func (x *FeedNext) GetPreviousEnd() []byte {
-	if x != nil {
-		return x.PreviousEnd
-	}
-	return nil
 }
 
 func (x *FeedNext) GetPauseUs() uint32 {
@@ -1123,9 +1057,9 @@ type FeedVersions struct {
 	Below      int64  `protobuf:"varint,7,opt,name=below,proto3" json:"below,omitempty"`
 	Generation uint64 `protobuf:"varint,8,opt,name=generation,proto3" json:"generation,omitempty"`
 	// Asks for the previous version of each key's last event in the answer. Those of the others are in the answer anyway.
-	Previous      bool `protobuf:"varint,9,opt,name=previous,proto3" json:"previous,omitempty"`
-	PagesPrevious bool `protobuf:"varint,10,opt,name=pages_previous,json=pagesPrevious,proto3" json:"pages_previous,omitempty"` // as in FeedOpen
-	// These two only save work. Release 0.6 ignores them, and its answers serve as well.
+	// As in FeedOpen, large deletions are left out.
+	Previous bool `protobuf:"varint,9,opt,name=previous,proto3" json:"previous,omitempty"`
+	// These two only save work.
 	KeysOnly      bool     `protobuf:"varint,11,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"` // only the key and the revision of each event are needed
 	Keys          [][]byte `protobuf:"bytes,12,rep,name=keys,proto3" json:"keys,omitempty"`                          // if set, no other keys of the span have such versions; ascending
 	unknownFields protoimpl.UnknownFields
@@ -1225,13 +1159,6 @@ func (x *FeedVersions) GetPrevious() bool {
 	return false
 }
 
-func (x *FeedVersions) GetPagesPrevious() bool {
-	if x != nil {
-		return x.PagesPrevious
-	}
-	return false
-}
-
 func (x *FeedVersions) GetKeysOnly() bool {
 	if x != nil {
 		return x.KeysOnly
@@ -1296,7 +1223,7 @@ type FeedPrevious struct {
 	RangeId uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	Key     []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Rev     int64                  `protobuf:"varint,3,opt,name=rev,proto3" json:"rev,omitempty"`
-	// Further keys with an event at rev, in ascending order. They ask for a FeedHistory.page. Release 0.5 ignores them.
+	// Further keys with an event at rev, in ascending order. They ask for a FeedHistory.page.
 	MoreKeys      [][]byte `protobuf:"bytes,4,rep,name=more_keys,json=moreKeys,proto3" json:"more_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1738,27 +1665,22 @@ const file_feed_proto_rawDesc = "" +
 	"\ahistory\x18\x03 \x01(\v2\x16.pontoonpb.FeedHistoryR\ahistory\x12*\n" +
 	"\x05claim\x18\x04 \x01(\v2\x14.pontoonpb.FeedClaimR\x05claim\x124\n" +
 	"\thistories\x18\x14 \x03(\v2\x16.pontoonpb.FeedHistoryR\thistories\x123\n" +
-	"\bfiltered\x18\x15 \x01(\v2\x17.pontoonpb.FeedFilteredR\bfiltered\"\xc1\x02\n" +
+	"\bfiltered\x18\x15 \x01(\v2\x17.pontoonpb.FeedFilteredR\bfiltered\"\xe1\x01\n" +
 	"\bFeedOpen\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x04R\x05token\x12\"\n" +
-	"\fsubscription\x18\x04 \x01(\x04R\fsubscription\x12\x14\n" +
-	"\x05start\x18\x05 \x01(\fR\x05start\x12\x10\n" +
-	"\x03end\x18\x06 \x01(\fR\x03end\x12%\n" +
+	"\fsubscription\x18\x04 \x01(\x04R\fsubscription\x12%\n" +
 	"\x0eprevious_start\x18\a \x01(\fR\rpreviousStart\x12!\n" +
-	"\fprevious_end\x18\b \x01(\fR\vpreviousEnd\x12%\n" +
-	"\x0epages_previous\x18\t \x01(\bR\rpagesPrevious\x12'\n" +
-	"\x0fprevious_deltas\x18\n" +
-	" \x01(\bR\x0epreviousDeltas\"d\n" +
+	"\fprevious_end\x18\b \x01(\fR\vpreviousEndJ\x04\b\x05\x10\x06J\x04\b\x06\x10\aJ\x04\b\t\x10\n" +
+	"J\x04\b\n" +
+	"\x10\v\">\n" +
 	"\n" +
 	"FeedOpened\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x16\n" +
-	"\x06shared\x18\x03 \x01(\bR\x06shared\x12\x18\n" +
-	"\afilters\x18\x04 \x01(\bR\afilters\"\x9b\x01\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05indexJ\x04\b\x03\x10\x04J\x04\b\x04\x10\x05\"\x9b\x01\n" +
 	"\n" +
 	"FeedFilter\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\"\n" +
@@ -1772,13 +1694,11 @@ const file_feed_proto_rawDesc = "" +
 	"\x06remove\x18\x03 \x01(\bR\x06remove\">\n" +
 	"\fFeedFiltered\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
-	"\askipped\x18\x02 \x01(\x03R\askipped\"\xb8\x01\n" +
+	"\askipped\x18\x02 \x01(\x03R\askipped\"z\n" +
 	"\bFeedNext\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12%\n" +
-	"\x0eprevious_start\x18\x02 \x01(\fR\rpreviousStart\x12!\n" +
-	"\fprevious_end\x18\x03 \x01(\fR\vpreviousEnd\x12\x19\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x19\n" +
 	"\bpause_us\x18\x04 \x01(\rR\apauseUs\x127\n" +
-	"\bprevious\x18\x05 \x03(\v2\x1b.pontoonpb.FeedPreviousSpanR\bprevious\"^\n" +
+	"\bprevious\x18\x05 \x03(\v2\x1b.pontoonpb.FeedPreviousSpanR\bpreviousJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04\"^\n" +
 	"\x10FeedPreviousSpan\x12\"\n" +
 	"\fsubscription\x18\x01 \x01(\x04R\fsubscription\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -1810,7 +1730,7 @@ const file_feed_proto_rawDesc = "" +
 	"\breplaced\x18\t \x01(\bR\breplaced\x120\n" +
 	"\bprevious\x18\n" +
 	" \x01(\v2\x14.pontoonpb.FeedEventR\bprevious\x12\x14\n" +
-	"\x05delta\x18\v \x01(\bR\x05delta\"\xb5\x02\n" +
+	"\x05delta\x18\v \x01(\bR\x05delta\"\x94\x02\n" +
 	"\fFeedVersions\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -1822,11 +1742,10 @@ const file_feed_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\b \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
-	"\bprevious\x18\t \x01(\bR\bprevious\x12%\n" +
-	"\x0epages_previous\x18\n" +
-	" \x01(\bR\rpagesPrevious\x12\x1b\n" +
+	"\bprevious\x18\t \x01(\bR\bprevious\x12\x1b\n" +
 	"\tkeys_only\x18\v \x01(\bR\bkeysOnly\x12\x12\n" +
-	"\x04keys\x18\f \x03(\fR\x04keys\"B\n" +
+	"\x04keys\x18\f \x03(\fR\x04keysJ\x04\b\n" +
+	"\x10\v\"B\n" +
 	"\x11FeedVersionsBatch\x12-\n" +
 	"\x05reads\x18\x01 \x03(\v2\x17.pontoonpb.FeedVersionsR\x05reads\"j\n" +
 	"\fFeedPrevious\x12\x19\n" +

@@ -36,9 +36,9 @@ type IntroduceRequest struct {
 	Member uint64 `protobuf:"varint,11,opt,name=member,proto3" json:"member,omitempty"`
 	// With member: its disk ID. A node that would reject this disk in a handshake says so, even without a quorum.
 	Disk uint64 `protobuf:"varint,12,opt,name=disk,proto3" json:"disk,omitempty"`
-	// With member: the caller only asks which process listens at this address. 0.6.0 ignores this field.
+	// With member: the caller only asks which process listens at this address.
 	Identify bool `protobuf:"varint,13,opt,name=identify,proto3" json:"identify,omitempty"`
-	// With add: the node's --initial-cluster-token, also if that is the default. Only 0.8.0 leaves it empty.
+	// With add: the node's --initial-cluster-token, also if that is the default. Releases up to 0.8.0 leave it empty.
 	Token         string `protobuf:"bytes,14,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -137,7 +137,7 @@ type Introduction struct {
 	Nodes         []*NodeRecord          `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Placement     []uint64               `protobuf:"varint,4,rep,packed,name=placement,proto3" json:"placement,omitempty"`              // nodes of the placement group
 	Layout        uint64                 `protobuf:"varint,10,opt,name=layout,proto3" json:"layout,omitempty"`                          // see Bootstrap.layout in package node; cluster_id includes it
-	MemberList    []byte                 `protobuf:"bytes,11,opt,name=member_list,json=memberList,proto3" json:"member_list,omitempty"` // as nodes store it; 0.5.0 sends none
+	MemberList    []byte                 `protobuf:"bytes,11,opt,name=member_list,json=memberList,proto3" json:"member_list,omitempty"` // as nodes store it
 	Process       uint64                 `protobuf:"fixed64,12,opt,name=process,proto3" json:"process,omitempty"`                       // the only field of the response to identify: random, drawn at each start
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

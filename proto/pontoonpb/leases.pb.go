@@ -1394,11 +1394,11 @@ type ListLeasesReply struct {
 	Ids           []int64                `protobuf:"varint,1,rep,packed,name=ids,proto3" json:"ids,omitempty"` // in key order
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`                                         // the limit left some out
-	Ttls          []int64                `protobuf:"varint,4,rep,packed,name=ttls,proto3" json:"ttls,omitempty"`                                  // as granted, in seconds, one for each id; an older release sends none
+	Ttls          []int64                `protobuf:"varint,4,rep,packed,name=ttls,proto3" json:"ttls,omitempty"`                                  // as granted, in seconds, one for each id
 	Spans         []*KeySpan             `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`                                        // together they have all keys of these leases
 	Revoking      []int64                `protobuf:"varint,20,rep,packed,name=revoking,proto3" json:"revoking,omitempty"`                         // those of ids whose records are marked
-	RemainingNs   []int64                `protobuf:"varint,6,rep,packed,name=remaining_ns,json=remainingNs,proto3" json:"remaining_ns,omitempty"` // until expiry, one for each id; an older release sends none
-	Owners        []*LeaseOwner          `protobuf:"bytes,7,rep,name=owners,proto3" json:"owners,omitempty"`                                      // on request, one for each id; release 0.4.0 sends none
+	RemainingNs   []int64                `protobuf:"varint,6,rep,packed,name=remaining_ns,json=remainingNs,proto3" json:"remaining_ns,omitempty"` // until expiry, one for each id
+	Owners        []*LeaseOwner          `protobuf:"bytes,7,rep,name=owners,proto3" json:"owners,omitempty"`                                      // on request, one for each id
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1669,7 +1669,6 @@ type LeaseKeysRequest struct {
 	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Incarnation   uint64                 `protobuf:"fixed64,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Span          *KeySpan               `protobuf:"bytes,3,opt,name=span,proto3" json:"span,omitempty"`
-	Paged         bool                   `protobuf:"varint,4,opt,name=paged,proto3" json:"paged,omitempty"` // the caller understands more; only release 0.3 reads it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1723,13 +1722,6 @@ func (x *LeaseKeysRequest) GetSpan() *KeySpan {
 		return x.Span
 	}
 	return nil
-}
-
-func (x *LeaseKeysRequest) GetPaged() bool {
-	if x != nil {
-		return x.Paged
-	}
-	return false
 }
 
 type LeaseKeysReply struct {
@@ -2488,12 +2480,11 @@ const file_leases_proto_rawDesc = "" +
 	"\fremaining_ns\x18\x06 \x03(\x03R\vremainingNs\"\x12\n" +
 	"\x10LeaseTimersReply\"+\n" +
 	"\x17CheckpointLeasesRequest\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\x03R\x03ids\"\x82\x01\n" +
+	"\x03ids\x18\x01 \x03(\x03R\x03ids\"r\n" +
 	"\x10LeaseKeysRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12&\n" +
-	"\x04span\x18\x03 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x14\n" +
-	"\x05paged\x18\x04 \x01(\bR\x05paged\"T\n" +
+	"\x04span\x18\x03 \x01(\v2\x12.pontoonpb.KeySpanR\x04spanJ\x04\b\x04\x10\x05\"T\n" +
 	"\x0eLeaseKeysReply\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x12\n" +

@@ -1032,7 +1032,7 @@ func (x *Event) GetEnded() bool {
 type EventLog struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Events        []*Event               `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"` // the oldest first
-	Steps         []byte                 `protobuf:"bytes,2,opt,name=steps,proto3" json:"steps,omitempty"`   // the record of rebalancing steps, see placement/internal/steplog; a leader of 0.6.0 drops it
+	Steps         []byte                 `protobuf:"bytes,2,opt,name=steps,proto3" json:"steps,omitempty"`   // the record of rebalancing steps, see placement/internal/steplog
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -2747,14 +2747,14 @@ type NodeReport struct {
 	Cpus                float64                `protobuf:"fixed64,26,opt,name=cpus,proto3" json:"cpus,omitempty"`                                       // that it may use; a control group can have less than one; 0: unknown
 	UsedCpus            float64                `protobuf:"fixed64,27,opt,name=used_cpus,json=usedCpus,proto3" json:"used_cpus,omitempty"`               // that it has used since the last report
 	Links               []*LinkReport          `protobuf:"bytes,40,rep,name=links,proto3" json:"links,omitempty"`
-	SyncUs              int64                  `protobuf:"varint,41,opt,name=sync_us,json=syncUs,proto3" json:"sync_us,omitempty"`                                           // median latency of its recent Raft log syncs; 0: too few
-	QueueUs             int64                  `protobuf:"varint,60,opt,name=queue_us,json=queueUs,proto3" json:"queue_us,omitempty"`                                        // mean time that its Raft groups waited for a worker since the last report
-	MachineBusy         float64                `protobuf:"fixed64,61,opt,name=machine_busy,json=machineBusy,proto3" json:"machine_busy,omitempty"`                           // share of its machine's CPU time that was not idle; 0: unknown
-	Failed              []*FailedReplica       `protobuf:"bytes,70,rep,name=failed,proto3" json:"failed,omitempty"`                                                          // all of them, in every report
-	Disk                *DiskReport            `protobuf:"bytes,80,opt,name=disk,proto3" json:"disk,omitempty"`                                                              // release 0.3 does not set it
+	SyncUs              int64                  `protobuf:"varint,41,opt,name=sync_us,json=syncUs,proto3" json:"sync_us,omitempty"`                 // median latency of its recent Raft log syncs; 0: too few
+	QueueUs             int64                  `protobuf:"varint,60,opt,name=queue_us,json=queueUs,proto3" json:"queue_us,omitempty"`              // mean time that its Raft groups waited for a worker since the last report
+	MachineBusy         float64                `protobuf:"fixed64,61,opt,name=machine_busy,json=machineBusy,proto3" json:"machine_busy,omitempty"` // share of its machine's CPU time that was not idle; 0: unknown
+	Failed              []*FailedReplica       `protobuf:"bytes,70,rep,name=failed,proto3" json:"failed,omitempty"`                                // all of them, in every report
+	Disk                *DiskReport            `protobuf:"bytes,80,opt,name=disk,proto3" json:"disk,omitempty"`
 	QuotaDigest         uint64                 `protobuf:"fixed64,81,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`                           // of the last PlacementReply
-	Problems            []*NodeProblem         `protobuf:"bytes,82,rep,name=problems,proto3" json:"problems,omitempty"`                                                      // all of them, in every report; 0.4.0 ignores them
-	DiskBytes           uint64                 `protobuf:"varint,110,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`                                 // size of its disk, whatever its quota; 0.6.0 does not set it
+	Problems            []*NodeProblem         `protobuf:"bytes,82,rep,name=problems,proto3" json:"problems,omitempty"`                                                      // all of them, in every report
+	DiskBytes           uint64                 `protobuf:"varint,110,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`                                 // size of its disk, whatever its quota
 	PendingReserveBytes uint64                 `protobuf:"varint,120,opt,name=pending_reserve_bytes,json=pendingReserveBytes,proto3" json:"pending_reserve_bytes,omitempty"` // by how much the cost of deletion will lower free_bytes when the upgrade is finished
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
@@ -3857,12 +3857,12 @@ type RangeReport struct {
 	QuotasUnknown bool                   `protobuf:"varint,11,opt,name=quotas_unknown,json=quotasUnknown,proto3" json:"quotas_unknown,omitempty"`  // it counts its keys
 	Leases        uint64                 `protobuf:"varint,20,opt,name=leases,proto3" json:"leases,omitempty"`                                     // lease records in the range
 	Unmeasured    bool                   `protobuf:"varint,21,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                             // bytes may be far too low, because the leader has not read the range yet
-	Cost          float64                `protobuf:"fixed64,90,opt,name=cost,proto3" json:"cost,omitempty"`                                        // work per second, in small requests; release 0.3 does not set it
+	Cost          float64                `protobuf:"fixed64,90,opt,name=cost,proto3" json:"cost,omitempty"`                                        // work per second, in small requests
 	Worker        float64                `protobuf:"fixed64,91,opt,name=worker,proto3" json:"worker,omitempty"`                                    // share of the time in which it occupies a Raft worker
 	Division      *Division              `protobuf:"bytes,92,opt,name=division,proto3" json:"division,omitempty"`                                  // the response to PlacementReply.divide
-	History       uint64                 `protobuf:"varint,110,opt,name=history,proto3" json:"history,omitempty"`                                  // the part of bytes that a compaction could remove; 0.6.0 does not set it
-	LeasedBytes   uint64                 `protobuf:"varint,111,opt,name=leased_bytes,json=leasedBytes,proto3" json:"leased_bytes,omitempty"`       // size of its index of leased keys; 0.6.0 does not set it
-	StoredBytes   uint64                 `protobuf:"varint,112,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`       // estimated size on disk, at most bytes; 0: unknown, as in 0.7.0
+	History       uint64                 `protobuf:"varint,110,opt,name=history,proto3" json:"history,omitempty"`                                  // the part of bytes that a compaction could remove
+	LeasedBytes   uint64                 `protobuf:"varint,111,opt,name=leased_bytes,json=leasedBytes,proto3" json:"leased_bytes,omitempty"`       // size of its index of leased keys
+	StoredBytes   uint64                 `protobuf:"varint,112,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`       // estimated size on disk, at most bytes; 0: unknown
 	DeletionBytes uint64                 `protobuf:"varint,120,opt,name=deletion_bytes,json=deletionBytes,proto3" json:"deletion_bytes,omitempty"` // disk space that a node reserves for deleting its keys; 0 until the upgrade to 0.9.0 is finished
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5833,10 +5833,10 @@ type BookQuery struct {
 	Spans            []*KeySpan             `protobuf:"bytes,13,rep,name=spans,proto3" json:"spans,omitempty"`                                           // the ranges that overlap one of these, or end at its start
 	ReplicasOn       uint64                 `protobuf:"varint,14,opt,name=replicas_on,json=replicasOn,proto3" json:"replicas_on,omitempty"`              // the replicas of this node
 	ReplicasDigest   uint64                 `protobuf:"fixed64,15,opt,name=replicas_digest,json=replicasDigest,proto3" json:"replicas_digest,omitempty"` // with replicas_on: the inventory.Digest of those that the node has
-	Linearizable     bool                   `protobuf:"varint,16,opt,name=linearizable,proto3" json:"linearizable,omitempty"`                            // only the leader responds, after a ReadIndex; 0.4.0 ignores this
+	Linearizable     bool                   `protobuf:"varint,16,opt,name=linearizable,proto3" json:"linearizable,omitempty"`                            // only the leader responds, after a ReadIndex
 	Floors           bool                   `protobuf:"varint,30,opt,name=floors,proto3" json:"floors,omitempty"`                                        // the tenants' floors that have changed since a version
 	FloorsSince      uint64                 `protobuf:"varint,31,opt,name=floors_since,json=floorsSince,proto3" json:"floors_since,omitempty"`
-	SettingsPrefixes []string               `protobuf:"bytes,40,rep,name=settings_prefixes,json=settingsPrefixes,proto3" json:"settings_prefixes,omitempty"` // with settings: only the names with one of these prefixes; 0.6.0 ignores this
+	SettingsPrefixes []string               `protobuf:"bytes,40,rep,name=settings_prefixes,json=settingsPrefixes,proto3" json:"settings_prefixes,omitempty"` // with settings: only the names with one of these prefixes
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -6087,7 +6087,6 @@ type PlacementReply struct {
 	Job              uint64                 `protobuf:"varint,10,opt,name=job,proto3" json:"job,omitempty"`                                 // the id of the one that was put
 	SplitBytes       uint64                 `protobuf:"varint,11,opt,name=split_bytes,json=splitBytes,proto3" json:"split_bytes,omitempty"` // of a report: from which size and load on leaders are to say where their ranges can be cut
 	SplitLoad        float64                `protobuf:"fixed64,12,opt,name=split_load,json=splitLoad,proto3" json:"split_load,omitempty"`
-	Gone             []uint64               `protobuf:"varint,13,rep,packed,name=gone,proto3" json:"gone,omitempty"`    // of a report: ranges led by the node that have removed it; only release 0.3 reads this
 	Full             []uint64               `protobuf:"varint,14,rep,packed,name=full,proto3" json:"full,omitempty"`    // of a report: nodes that have no room for more data
 	Next             uint64                 `protobuf:"varint,15,opt,name=next,proto3" json:"next,omitempty"`           // of a query for ranges from an id on: the id to go on from; 0: that is all
 	Listening        bool                   `protobuf:"varint,16,opt,name=listening,proto3" json:"listening,omitempty"` // of a report: the leader is new, and has not heard of all full nodes yet
@@ -6103,21 +6102,21 @@ type PlacementReply struct {
 	Evicted          []uint64               `protobuf:"varint,51,rep,packed,name=evicted,proto3" json:"evicted,omitempty"`                                                                   // of a report: nodes that are unfit to lead, and no longer do
 	ProbeDisk        bool                   `protobuf:"varint,52,opt,name=probe_disk,json=probeDisk,proto3" json:"probe_disk,omitempty"`                                                     // of a report: the node should measure its disk even without requests
 	Features         []string               `protobuf:"bytes,60,rep,name=features,proto3" json:"features,omitempty"`                                                                         // of a report: those in force
-	MembersIndex     uint64                 `protobuf:"varint,61,opt,name=members_index,json=membersIndex,proto3" json:"members_index,omitempty"`                                            // of a query for nodes: see placement.Membership; 0.5.0 does not set it
+	MembersIndex     uint64                 `protobuf:"varint,61,opt,name=members_index,json=membersIndex,proto3" json:"members_index,omitempty"`                                            // of a query for nodes: see placement.Membership
 	SpansDone        uint32                 `protobuf:"varint,70,opt,name=spans_done,json=spansDone,proto3" json:"spans_done,omitempty"`                                                     // of a query for spans: how many are answered completely
-	ResumeKey        []byte                 `protobuf:"bytes,71,opt,name=resume_key,json=resumeKey,proto3" json:"resume_key,omitempty"`                                                      // and where to go on in the next one. An earlier release sets neither
-	Listing          *ReplicaListing        `protobuf:"bytes,80,opt,name=listing,proto3" json:"listing,omitempty"`                                                                           // of a query for replicas_on; release 0.3 does not set it
+	ResumeKey        []byte                 `protobuf:"bytes,71,opt,name=resume_key,json=resumeKey,proto3" json:"resume_key,omitempty"`                                                      // and where to go on in the next one
+	Listing          *ReplicaListing        `protobuf:"bytes,80,opt,name=listing,proto3" json:"listing,omitempty"`                                                                           // of a query for replicas_on
 	Divide           map[uint64]uint32      `protobuf:"bytes,90,rep,name=divide,proto3" json:"divide,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // of a report: ranges to sample, and the number of pieces for each
 	SplitLoadDefault bool                   `protobuf:"varint,91,opt,name=split_load_default,json=splitLoadDefault,proto3" json:"split_load_default,omitempty"`                              // of a report: no operator has set split_load
 	// Of a report: identifies all quotas and their limits. If the report had the same digest, quotas has no limits and omits
-	// idle quotas. Release 0.3 does not set it.
+	// idle quotas.
 	QuotaDigest     uint64        `protobuf:"fixed64,92,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`
 	QuotaNodes      uint32        `protobuf:"varint,93,opt,name=quota_nodes,json=quotaNodes,proto3" json:"quota_nodes,omitempty"`    // among which the rates of an idle quota are divided
 	Shown           []byte        `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                                 // OverviewResponse or RangesResponse
 	LeaseRanges     [][]byte      `protobuf:"bytes,110,rep,name=lease_ranges,json=leaseRanges,proto3" json:"lease_ranges,omitempty"` // of a report, with lease quotas: the start keys of the lease ranges, in order
 	Decided         *DecideReply  `protobuf:"bytes,120,opt,name=decided,proto3" json:"decided,omitempty"`
 	Floors          *TenantFloors `protobuf:"bytes,130,opt,name=floors,proto3" json:"floors,omitempty"`
-	SettingsVersion uint64        `protobuf:"varint,140,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"` // of a query for settings; 0.6.0 does not set it
+	SettingsVersion uint64        `protobuf:"varint,140,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"` // of a query for settings
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -6234,13 +6233,6 @@ func (x *PlacementReply) GetSplitLoad() float64 {
 		return x.SplitLoad
 	}
 	return 0
-}
-
-func (x *PlacementReply) GetGone() []uint64 {
-	if x != nil {
-		return x.Gone
-	}
-	return nil
 }
 
 func (x *PlacementReply) GetFull() []uint64 {
@@ -7101,7 +7093,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
 	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +
 	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\x12\x16\n" +
-	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\x8a\f\n" +
+	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xfc\v\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -7119,7 +7111,6 @@ const file_placement_proto_rawDesc = "" +
 	"splitBytes\x12\x1d\n" +
 	"\n" +
 	"split_load\x18\f \x01(\x01R\tsplitLoad\x12\x12\n" +
-	"\x04gone\x18\r \x03(\x04R\x04gone\x12\x12\n" +
 	"\x04full\x18\x0e \x03(\x04R\x04full\x12\x12\n" +
 	"\x04next\x18\x0f \x01(\x04R\x04next\x12\x1c\n" +
 	"\tlistening\x18\x10 \x01(\bR\tlistening\x12\x12\n" +
@@ -7156,7 +7147,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x10settings_version\x18\x8c\x01 \x01(\x04R\x0fsettingsVersion\x1a9\n" +
 	"\vDivideEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xa7\x01\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01J\x04\b\r\x10\x0e\"\xa7\x01\n" +
 	"\fGossipNotice\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x1b\n" +
 	"\tpeer_urls\x18\x02 \x03(\tR\bpeerUrls\x12\x1f\n" +

@@ -190,9 +190,7 @@ type RangeCall struct {
 	End   []byte `protobuf:"bytes,7,opt,name=end,proto3" json:"end,omitempty"`
 	// RANGE only: leave out of the count what lies beyond the request's limit (a stream's chunk).
 	SkipCount bool `protobuf:"varint,8,opt,name=skip_count,json=skipCount,proto3" json:"skip_count,omitempty"`
-	// RANGE only: the answer may leave out the last keys, if they are too much for a message, and say that there are more.
-	Pieces bool `protobuf:"varint,9,opt,name=pieces,proto3" json:"pieces,omitempty"`
-	// The version of users and roles by which the request was permitted, see AuthState. 0 is an earlier release's.
+	// The version of users and roles by which the request was permitted, see AuthState.
 	Auth uint64 `protobuf:"varint,10,opt,name=auth,proto3" json:"auth,omitempty"`
 	// RANGE only: the caller uses the answer only if it has about this many bytes at most; 0: however large it is.
 	Bytes uint64 `protobuf:"varint,11,opt,name=bytes,proto3" json:"bytes,omitempty"`
@@ -200,9 +198,6 @@ type RangeCall struct {
 	Trace []byte `protobuf:"bytes,12,opt,name=trace,proto3" json:"trace,omitempty"`
 	// Of a forwarded transaction: how much longer its client waits. 0 means unknown.
 	TimeoutMs uint64 `protobuf:"varint,14,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
-	// RANGE only: the answer may leave out the keys that the request's sort and limit rule out. Release 0.3.0 needs them,
-	// because it lowers the limit when it asks for the next piece.
-	Top bool `protobuf:"varint,15,opt,name=top,proto3" json:"top,omitempty"`
 	// PUT and TXN only: by lease ID, the only incarnation that the request may attach keys to, or 0 for none.
 	LeasePins map[int64]uint64 `protobuf:"bytes,16,rep,name=lease_pins,json=leasePins,proto3" json:"lease_pins,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"`
 	// RANGE only: the caller has chosen a follower, and will turn to this node if the read fails. See GetsCall.leader.
@@ -211,8 +206,7 @@ type RangeCall struct {
 	// The caller has checked the permission.
 	Index uint64 `protobuf:"varint,18,opt,name=index,proto3" json:"index,omitempty"`
 	// RANGE only, instead of a range and a request: several reads, each with a read_revision. The response is a MultiReply
-	// with the RangeResponses of those that were read, or with one error. Release 0.5.0 rejects the call, because its
-	// request has no key.
+	// with the RangeResponses of those that were read, or with one error.
 	Parts []*RangeCall `protobuf:"bytes,19,rep,name=parts,proto3" json:"parts,omitempty"`
 	// RANGE only: if not 0, the size at which a part is truncated, and after which no further part is read.
 	Room          uint64 `protobuf:"varint,20,opt,name=room,proto3" json:"room,omitempty"`
@@ -306,13 +300,6 @@ func (x *RangeCall) GetSkipCount() bool {
 	return false
 }
 
-func (x *RangeCall) GetPieces() bool {
-	if x != nil {
-		return x.Pieces
-	}
-	return false
-}
-
 func (x *RangeCall) GetAuth() uint64 {
 	if x != nil {
 		return x.Auth
@@ -339,13 +326,6 @@ func (x *RangeCall) GetTimeoutMs() uint64 {
 		return x.TimeoutMs
 	}
 	return 0
-}
-
-func (x *RangeCall) GetTop() bool {
-	if x != nil {
-		return x.Top
-	}
-	return false
 }
 
 func (x *RangeCall) GetLeasePins() map[int64]uint64 {
@@ -388,7 +368,6 @@ type RangeReply struct {
 	Response      []byte                 `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
 	AuthFence     uint64                 `protobuf:"varint,2,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"` // of a read: that of the claim, see ConfirmResult
 	Spare         bool                   `protobuf:"varint,3,opt,name=spare,proto3" json:"spare,omitempty"`                          // of a forwarded request: the coordinator has the capacity for more
-	PacingUs      uint32                 `protobuf:"varint,4,opt,name=pacing_us,json=pacingUs,proto3" json:"pacing_us,omitempty"`    // of a read: only release 0.5.0 sets it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -444,18 +423,11 @@ func (x *RangeReply) GetSpare() bool {
 	return false
 }
 
-func (x *RangeReply) GetPacingUs() uint32 {
-	if x != nil {
-		return x.PacingUs
-	}
-	return 0
-}
-
 // GetsCall has linearizable reads of single keys, for ranges that probably have the same leader.
 type GetsCall struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Items []*GetItem             `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
-	// The node to ask for the claims; 0 means the receiver. Release 0.4.0 ignores it, and responds that it does not lead.
+	// The node to ask for the claims; 0 means the receiver.
 	Leader        uint64 `protobuf:"varint,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1770,7 +1742,7 @@ var File_range_proto protoreflect.FileDescriptor
 
 const file_range_proto_rawDesc = "" +
 	"\n" +
-	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\x8a\t\n" +
+	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xec\b\n" +
 	"\tRangeCall\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1782,15 +1754,13 @@ const file_range_proto_rawDesc = "" +
 	"\x05start\x18\x06 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\a \x01(\fR\x03end\x12\x1d\n" +
 	"\n" +
-	"skip_count\x18\b \x01(\bR\tskipCount\x12\x16\n" +
-	"\x06pieces\x18\t \x01(\bR\x06pieces\x12\x12\n" +
+	"skip_count\x18\b \x01(\bR\tskipCount\x12\x12\n" +
 	"\x04auth\x18\n" +
 	" \x01(\x04R\x04auth\x12\x14\n" +
 	"\x05bytes\x18\v \x01(\x04R\x05bytes\x12\x14\n" +
 	"\x05trace\x18\f \x01(\fR\x05trace\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x0e \x01(\x04R\ttimeoutMs\x12\x10\n" +
-	"\x03top\x18\x0f \x01(\bR\x03top\x12B\n" +
+	"timeout_ms\x18\x0e \x01(\x04R\ttimeoutMs\x12B\n" +
 	"\n" +
 	"lease_pins\x18\x10 \x03(\v2#.pontoonpb.RangeCall.LeasePinsEntryR\tleasePins\x12\x16\n" +
 	"\x06leader\x18\x11 \x01(\x04R\x06leader\x12\x14\n" +
@@ -1847,14 +1817,14 @@ const file_range_proto_rawDesc = "" +
 	"\x06REFUSE\x10\x1b\x12\b\n" +
 	"\x04THAW\x10\x1c\x12\x10\n" +
 	"\fAWAIT_FROZEN\x10\x1d\x12\t\n" +
-	"\x05CHECK\x10\x1eJ\x04\b\r\x10\x0e\"z\n" +
+	"\x05CHECK\x10\x1eJ\x04\b\t\x10\n" +
+	"J\x04\b\r\x10\x0eJ\x04\b\x0f\x10\x10\"c\n" +
 	"\n" +
 	"RangeReply\x12\x1a\n" +
 	"\bresponse\x18\x01 \x01(\fR\bresponse\x12\x1d\n" +
 	"\n" +
 	"auth_fence\x18\x02 \x01(\x04R\tauthFence\x12\x14\n" +
-	"\x05spare\x18\x03 \x01(\bR\x05spare\x12\x1b\n" +
-	"\tpacing_us\x18\x04 \x01(\rR\bpacingUs\"L\n" +
+	"\x05spare\x18\x03 \x01(\bR\x05spareJ\x04\b\x04\x10\x05\"L\n" +
 	"\bGetsCall\x12(\n" +
 	"\x05items\x18\x01 \x03(\v2\x12.pontoonpb.GetItemR\x05items\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\"\x92\x01\n" +

@@ -30,7 +30,7 @@ type RecoveryRequest struct {
 	Lost []uint64 `protobuf:"varint,1,rep,packed,name=lost,proto3" json:"lost,omitempty"`
 	// Replace keys without a surviving replica by empty ranges. Without it, such keys make both calls fail.
 	RecreateEmpty bool `protobuf:"varint,2,opt,name=recreate_empty,json=recreateEmpty,proto3" json:"recreate_empty,omitempty"`
-	// The IDs of the batches in doubt that the operator confirmed. Only nodes of 0.8.0 read it.
+	// Ignored: allow_partial_txns has replaced it.
 	AcceptInDoubt []string `protobuf:"bytes,3,rep,name=accept_in_doubt,json=acceptInDoubt,proto3" json:"accept_in_doubt,omitempty"`
 	// Accept transactions that are left partly applied. Without it, that risk makes both calls fail. recreate_empty implies it.
 	AllowPartialTxns bool `protobuf:"varint,4,opt,name=allow_partial_txns,json=allowPartialTxns,proto3" json:"allow_partial_txns,omitempty"`

@@ -353,7 +353,7 @@ type Greeting struct {
 	Enforcing bool                   `protobuf:"varint,6,opt,name=enforcing,proto3" json:"enforcing,omitempty"`           // it rejects the disks that fail the check, instead of only logging them
 	MovedTo   []string               `protobuf:"bytes,7,rep,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"` // its peer URLs, while they are new and have not been admitted
 	Disk      uint64                 `protobuf:"fixed64,8,opt,name=disk,proto3" json:"disk,omitempty"`
-	// The member list. 0.5.0 sets none of these.
+	// The member list.
 	ListIndex uint64 `protobuf:"varint,15,opt,name=list_index,json=listIndex,proto3" json:"list_index,omitempty"` // of the sender's list
 	WantsList bool   `protobuf:"varint,16,opt,name=wants_list,json=wantsList,proto3" json:"wants_list,omitempty"` // in a request: the receiver has announced a newer one
 	List      []byte `protobuf:"bytes,17,opt,name=list,proto3" json:"list,omitempty"`                             // in the response to such a request

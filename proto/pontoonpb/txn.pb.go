@@ -572,7 +572,7 @@ type PrepareRequest struct {
 	// observe_bytes, if set, limits the records of spans with more than one key. If they exceed it, or if there are too many
 	// keys, the range takes the locks and returns no observations. The coordinator then reads the keys itself.
 	ObserveBytes uint32 `protobuf:"varint,12,opt,name=observe_bytes,json=observeBytes,proto3" json:"observe_bytes,omitempty"`
-	// attach_spans has a span around the keys of each lease in attach. Without it, and in release 0.3.0, each lease is
+	// attach_spans has a span around the keys of each lease in attach. Without it, each lease is
 	// registered for all exclusive locks.
 	AttachSpans []*KeySpan `protobuf:"bytes,13,rep,name=attach_spans,json=attachSpans,proto3" json:"attach_spans,omitempty"`
 	// volatile keeps the locks only in the leader's memory. It is for the anchor's range, and for ranges that are only read.
@@ -850,7 +850,7 @@ type PrepareReply struct {
 	Revoked       *Observation `protobuf:"bytes,10,opt,name=revoked,proto3" json:"revoked,omitempty"`
 	Full          []*FullSpan  `protobuf:"bytes,11,rep,name=full,proto3" json:"full,omitempty"`         // what is locked exclusively of the prefixes whose quota is used up
 	Stuck         bool         `protobuf:"varint,12,opt,name=stuck,proto3" json:"stuck,omitempty"`      // with refused: lock_wait_ms has elapsed
-	Attached      []*LeaseName `protobuf:"bytes,13,rep,name=attached,proto3" json:"attached,omitempty"` // those of attach that exist; release 0.4.0 does not set it
+	Attached      []*LeaseName `protobuf:"bytes,13,rep,name=attached,proto3" json:"attached,omitempty"` // those of attach that exist
 	Holder        *LockHolder  `protobuf:"bytes,14,opt,name=holder,proto3" json:"holder,omitempty"`     // set for volatile locks outside the anchor's range
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1414,7 +1414,7 @@ type CommitReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcome       Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.Outcome" json:"outcome,omitempty"` // committed, aborted or unknown
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"` // of the anchor's range, which shows whether a recovery has rebuilt it; 0.6.0 sets it only with unknown
+	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"` // of the anchor's range, which shows whether a recovery has rebuilt it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1844,7 +1844,7 @@ type QueryReply struct {
 	Outcome       Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.Outcome" json:"outcome,omitempty"`
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // committed: its revision; undecided: its revision will be greater
 	Effects       *Effects               `protobuf:"bytes,3,opt,name=effects,proto3" json:"effects,omitempty"`
-	Generation    uint64                 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"` // with aborted: as in CommitReply; 0.6.0 sends none
+	Generation    uint64                 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"` // with aborted: as in CommitReply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2239,8 +2239,8 @@ func (x *TxnNodeCall) GetAsked() []*Attempt {
 type TxnNodeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Active        []bool                 `protobuf:"varint,1,rep,packed,name=active,proto3" json:"active,omitempty"`     // in the order of asked
-	Overdue       []bool                 `protobuf:"varint,2,rep,packed,name=overdue,proto3" json:"overdue,omitempty"`   // for each of asked: it began long ago, and may be stuck; an earlier release sends none
-	Anchored      []bool                 `protobuf:"varint,3,rep,packed,name=anchored,proto3" json:"anchored,omitempty"` // for each of asked: its Prepare to the anchor is no longer in flight; 0.6.0 sends none
+	Overdue       []bool                 `protobuf:"varint,2,rep,packed,name=overdue,proto3" json:"overdue,omitempty"`   // for each of asked: it began long ago, and may be stuck
+	Anchored      []bool                 `protobuf:"varint,3,rep,packed,name=anchored,proto3" json:"anchored,omitempty"` // for each of asked: its Prepare to the anchor is no longer in flight
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
