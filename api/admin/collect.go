@@ -120,7 +120,9 @@ func (s *Service) Rooms(ctx context.Context) map[ids.NodeID]*pontoonpb.NodeRoom 
 	}
 	rooms := map[ids.NodeID]*pontoonpb.NodeRoom{}
 	s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Room: true}, func(m *Member, resp *pontoonpb.NodeStatusResponse) error {
-		rooms[m.ID] = resp.Room
+		if resp.Room != nil { // a node of 0.8.0 sends none, and one of 0.9.0 may relay for it
+			rooms[m.ID] = resp.Room
+		}
 		return nil
 	})
 	return rooms

@@ -145,7 +145,7 @@ type response struct {
 	Diverged  []ids.NodeID
 	Fence     fence
 	Seen      catalog.Counters
-	HasMarks  bool // always true; a coordinator of 0.9.0 refuses to use a node without it
+	HasMarks  bool // false before 0.9.0; a coordinator refuses such a node
 	// The step survey sets the newest version that the node has heard of. The step inspect sets that of its placement
 	// replica, and puts that replica's nodes in Members.
 	AuthVersion uint64

@@ -219,6 +219,10 @@ func (v *survey) complete(failed map[ids.NodeID]error) error {
 	}
 	var replicas []*Replica
 	for _, id := range slices.Sorted(maps.Keys(v.reports)) {
+		if !v.reports[id].HasMarks { // the handshake rejects it, but a node of 0.9.0 may relay for it
+			return refuse("node %s runs a release older than 0.9.0, which cannot keep transactions whole or "+
+				"tenants apart: upgrade it and retry", v.name(id))
+		}
 		if by := v.reports[id].RefusedBy; v.up(by) {
 			return refuse("node %s has refused the data directory of %s: stop the one whose data you give up, then retry",
 				v.name(by), v.name(id))
