@@ -33,14 +33,17 @@ func (g *Gate) AwaitBaseline(ctx context.Context, cfg Config) bool {
 		}
 		pause := pollMin
 		if status.Code(err) == codes.FailedPrecondition {
-			g.lacksBaseline.Store(true)
+			if !g.lacksBaseline.Swap(true) {
+				// The node may have won an election before it knew. It tries only once, because a transfer to
+				// another waiting node fails, and stalls the range meanwhile.
+				cfg.Node.HandOver()
+			}
 			g.reason.Store(noBaseline + ": " + noBaselineRemedy)
 			cfg.Problems.Set(kindNotReady, problem.Problem{Kind: kindNotReady, Text: noBaseline, Remedy: noBaselineRemedy})
 			if time.Since(logged) >= reportAfter {
 				logged = time.Now()
 				cfg.Logger.Warn(noBaseline, zap.String("remedy", noBaselineRemedy))
 			}
-			cfg.Node.HandOver() // it may have won an election before it knew, or for lack of another candidate
 			pause = pollMax
 		}
 		if !clock.Sleep(ctx, pause) {

@@ -48,7 +48,7 @@ func TestAwaitBaseline(t *testing.T) {
 				}
 				for sign, shown := range map[string]bool{
 					"declines to lead": g.LacksBaseline(),
-					"hands over":       node.handovers.Load() > 0,
+					"hands over":       node.handovers.Load() == 1,
 					"logs the remedy":  logs.FilterField(zap.String("remedy", noBaselineRemedy)).Len() > 0,
 					"reports it":       len(board.List()) > 0,
 					"fails with it":    strings.Contains(g.Check(t.Context()).Error(), "finish-upgrade"),
