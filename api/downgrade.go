@@ -45,7 +45,7 @@ func (s *maintenanceServer) noDowngrade(ctx context.Context, target string) erro
 			return s.svc.clusterError(ctx, err)
 		}
 		if len(plan.GetUnfinished()) > 0 {
-			back = "Each node can be rolled back to the earlier release of Pontoon, without this " +
+			back = "Each node can be rolled back to the previous minor release of Pontoon, without this " +
 				"command, until `pontoon cluster finish-upgrade`"
 		}
 	}

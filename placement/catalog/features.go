@@ -25,6 +25,9 @@ import (
 // Decisions depend on the record of the features in force, and never on Node.Features: a replica of an
 // earlier release drops that field, so replicas may differ there until the upgrade is finished.
 
+// PreviousRelease is the only release to which a node can be rolled back.
+const PreviousRelease = "0.9.0"
+
 // The features, by the names that nodes register. A name must never be changed or removed.
 const (
 	FeatureDiskChecks = "disk-checks"

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -57,8 +58,8 @@ func (v *view) coming() (out []*pontoonpb.Coming) {
 		out = append(out, v.waiting())
 	}
 	if v.Unfinished {
-		out = append(out, &pontoonpb.Coming{Text: "the upgrade is not finalized; rollback is possible until you run " +
-			"`pontoon cluster finish-upgrade`"})
+		out = append(out, &pontoonpb.Coming{Text: "the upgrade is not finalized; rollback to " + catalog.PreviousRelease +
+			" is possible until you run `pontoon cluster finish-upgrade`"})
 	}
 	slices.SortStableFunc(out, func(a, b *pontoonpb.Coming) int { return cmp.Compare(a.InMs, b.InMs) })
 	return out[:min(len(out), nodesNamed)]

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -194,10 +195,8 @@ func (v *upgradeView) Print(w io.Writer, output string) error {
 	case len(v.Versions) > 1:
 		fmt.Fprintln(w, "A rolling upgrade is in progress. Rollback is still possible.")
 	case len(v.Unfinished) > 0:
-		fmt.Fprintln(
-			w,
-			"The upgrade is not finalized, so rollback is still possible. Run pontoon cluster finish-upgrade to finalize it.",
-		)
+		fmt.Fprintf(w, "The upgrade is not finalized, so rollback to %s is still possible. "+
+			"Run pontoon cluster finish-upgrade to finalize it.\n", catalog.PreviousRelease)
 	}
 	return nil
 }
