@@ -195,7 +195,7 @@ func (l *ledger) tooLarge(r *Range) bool {
 		return false
 	}
 	if !l.set.OnDemand {
-		// With a fixed size, the key itself says that the current data is too large. Older leaders report no history.
+		// With a fixed size, the key itself says that the current data is too large.
 		return r.Bytes > l.set.SplitBytes
 	}
 	staging := l.staging.ofRange(r.Desc, l.set)

@@ -1,11 +1,11 @@
 package catalog
 
-// The baseline is what a cluster has once it has finished its upgrade to 0.8.0. Every peer that this release or the
-// previous one accepts knows these features, so a placement leader enables the missing ones before its first lease,
+// The baseline has the features of 0.8.0, except FeatureDiskChecks. Every peer that this release or the previous one
+// accepts knows them, so a placement leader enables the missing ones before its first lease,
 // and waits for no node. A leader of the previous release does not, so a node checks for them before it serves clients.
 //
-// Request paths therefore assume the baseline. Only Apply, which must give old log entries their old results, and
-// changes of the storage format ask for one of its features.
+// Request paths therefore assume the baseline. Only the catalog, which must give old log entries their old results,
+// and changes of the storage format ask for one of its features.
 //
 // Each release moves the features of the release before the previous one here, and deletes their other gates. A feature
 // stays gated if it must not be enabled without the checks of finish-upgrade, such as FeatureDeletionReserve.

@@ -310,8 +310,7 @@ func (k *Catalog) addNode(n Node) (Result, []Record) {
 }
 
 // checkJoiningName rejects a name that a member that has not started yet already has. Only the log can order two
-// nodes that join concurrently. Replicas of an earlier release would accept the name, so the check is gated on a
-// feature of this release.
+// nodes that join concurrently. Old log entries were applied without this check, so it depends on a feature.
 func (k *Catalog) checkJoiningName(name string) error {
 	if name == "" || !k.Has(FeatureManualPlacement) {
 		return nil

@@ -21,7 +21,7 @@ type Job struct {
 	Until time.Time
 }
 
-// The kinds of jobs. All except JobMove need FeatureManualPlacement.
+// The kinds of jobs.
 const (
 	// JobMove replaces the replica on From by one on To.
 	JobMove = "move"

@@ -11,8 +11,6 @@ import (
 // A learner is a node with ids.LearnerLabel:
 //
 //	AddNode with the label ──► learner ──AddNode with its id, without the label──► full member
-//
-// An earlier release would take a learner for a full member. So there is none until the upgrade is finished.
 
 // promote makes a learner a full member.
 func (k *Catalog) promote(id ids.NodeID) (Result, []Record) {

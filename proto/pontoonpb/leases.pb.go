@@ -81,7 +81,7 @@ type LeaseRecord struct {
 	Ttl           int64                  `protobuf:"varint,3,opt,name=ttl,proto3" json:"ttl,omitempty"`               // seconds
 	Revoking      bool                   `protobuf:"varint,4,opt,name=revoking,proto3" json:"revoking,omitempty"`     // it takes no keys and is not kept alive any more
 	Checkpoint    int64                  `protobuf:"varint,5,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"` // seconds that were left at the last checkpoint; 0: none since the last renewal
-	Owner         *LeaseOwner            `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`            // not set if it was granted without authentication, or before finish-upgrade
+	Owner         *LeaseOwner            `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`            // not set if it was granted without authentication, or by a release before 0.5.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -1525,11 +1525,10 @@ type SettingRecord struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Value []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	// Only for the settings that close the prefixes of adoptions. A change is rejected if the setting's last change had a
-	// higher token. A change without a token always applies, and resets the token. Tokens are ignored until the upgrade
-	// from 0.5.0 is finished.
+	// higher token. A change without a token always applies, and resets the token.
 	FencingToken uint64 `protobuf:"varint,3,opt,name=fencing_token,json=fencingToken,proto3" json:"fencing_token,omitempty"`
 	// Only for quotas. The change is rejected once the deletion of this tenant has begun, so that a successor inherits
-	// nothing. Only its prefix and created are read. It is ignored until the upgrade from 0.6.0 is finished.
+	// nothing. Only its prefix and created are read.
 	Tenant        *AuthTenant `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3598,7 +3597,7 @@ type QuotaUse struct {
 	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Keys          uint64                 `protobuf:"varint,3,opt,name=keys,proto3" json:"keys,omitempty"`
 	Leases        uint64                 `protobuf:"varint,4,opt,name=leases,proto3" json:"leases,omitempty"`
-	TenantStart   int64                  `protobuf:"varint,5,opt,name=tenant_start,json=tenantStart,proto3" json:"tenant_start,omitempty"` // of the tenant that the node charged; -1: it knew of none; 0: the node runs 0.6.0
+	TenantStart   int64                  `protobuf:"varint,5,opt,name=tenant_start,json=tenantStart,proto3" json:"tenant_start,omitempty"` // of the tenant that the node charged; -1: it knew of none; 0: not set
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4097,7 +4096,7 @@ type PlanQuery struct {
 	RangeId            uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`                                       // explain this range
 	Node               uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                                                            // or this node; neither: the whole plan
 	Suppose            *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                                                       // as if this had been said
-	SupposeJob         *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"`                              // only check this job: the reply is an error, or has says and may_pin
+	SupposeJob         *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"`                              // only check this job: the reply is an error, or has says
 	Quotas             bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                                                        // only the quotas, without a plan
 	TenantUsage        bool                   `protobuf:"varint,140,opt,name=tenant_usage,json=tenantUsage,proto3" json:"tenant_usage,omitempty"`                         // with quotas: also the usage of the tenants whose prefix has none, without limits
 	AwaitNode          uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"`                                // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
@@ -4522,7 +4521,7 @@ type PlanReply struct {
 	Pending             uint32                 `protobuf:"varint,30,opt,name=pending,proto3" json:"pending,omitempty"`                                                     // with await_node: ranges that lack the replicas that the node's membership implies
 	PendingReason       string                 `protobuf:"bytes,31,opt,name=pending_reason,json=pendingReason,proto3" json:"pending_reason,omitempty"`                     // what one of them waits for
 	Repairs             *Repairs               `protobuf:"bytes,32,opt,name=repairs,proto3" json:"repairs,omitempty"`                                                      // with starting; 0.4.0 does not set it
-	MayPin              bool                   `protobuf:"varint,80,opt,name=may_pin,json=mayPin,proto3" json:"may_pin,omitempty"`                                         // with suppose_job: a pin would keep the result in place
+	MayPin              bool                   `protobuf:"varint,80,opt,name=may_pin,json=mayPin,proto3" json:"may_pin,omitempty"`                                         // with suppose_job: always set; only 0.9.0 reads it
 	Says                []string               `protobuf:"bytes,20,rep,name=says,proto3" json:"says,omitempty"`                                                            // sentences that say what the supposed state would change
 	FaultTolerance      *FaultTolerance        `protobuf:"bytes,50,opt,name=fault_tolerance,json=faultTolerance,proto3" json:"fault_tolerance,omitempty"`                  // tolerance, with failure domains
 	FaultToleranceAfter *FaultTolerance        `protobuf:"bytes,51,opt,name=fault_tolerance_after,json=faultToleranceAfter,proto3" json:"fault_tolerance_after,omitempty"` // once all that was supposed is carried out; absent: nothing was supposed

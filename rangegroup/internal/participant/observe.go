@@ -16,8 +16,8 @@ import (
 // observedBytesMax limits the keys and values in the response to one Prepare.
 const observedBytesMax = 8 << 20
 
-// errObservedTooMuch is for coordinators that cannot read the keys themselves: those of earlier releases, and batches
-// of transactions, whose members are then retried separately.
+// errObservedTooMuch is for batches of transactions, whose coordinators cannot read the keys themselves. Their
+// members are then retried separately.
 var errObservedTooMuch = status.Error(codes.ResourceExhausted, "pontoon: a transaction over several ranges would read "+
 	"more than 8 MiB in one range; read it on its own or with a limit")
 
