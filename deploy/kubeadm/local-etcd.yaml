@@ -3,9 +3,9 @@ apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 etcd:
   local:
-    # kubeadm adds the name: the image must be there as registry.example.com/etcd:0.9.0.
+    # kubeadm adds the name: the image must be there as registry.example.com/etcd:0.10.0.
     imageRepository: registry.example.com
-    imageTag: 0.9.0
+    imageTag: 0.10.0
 ---
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration

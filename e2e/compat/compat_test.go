@@ -27,12 +27,13 @@ const initialCluster = "n0=http://127.0.0.1:23800,n1=http://127.0.0.1:23801,n2=h
 
 // releaseFlags has the additional flags with which a release wrote its archives.
 var releaseFlags = map[string][]string{
-	checkout.Release4: {"--feature-gates=LeaseCheckpoint=true"},
-	checkout.Release5: {"--feature-gates=LeaseCheckpoint=true"},
-	checkout.Release6: {"--feature-gates=LeaseCheckpoint=true"},
-	checkout.Release7: {"--feature-gates=LeaseCheckpoint=true"},
-	checkout.Release8: {"--feature-gates=LeaseCheckpoint=true"},
-	checkout.Release9: {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release4:  {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release5:  {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release6:  {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release7:  {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release8:  {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release9:  {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release10: {"--feature-gates=LeaseCheckpoint=true"},
 }
 
 // backupRevisions has the revision of the last backup, for the archives that have later writes.

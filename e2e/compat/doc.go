@@ -47,5 +47,10 @@
 //
 // Those of c97eb30 add values of 3 KB in blob files, and backups that were written with the check of their key order.
 //
+// Those of b843255 add the retired name and prefix of "gone", the user "mover" with the operator role, and placement
+// rules with and without fallback. In earlier releases, every rule that requires or forbids labels fell back:
+//
+//	retired.json  pontoon tenant list --retired -o json
+//
 // Package multiraft/fsm has its own archives.
 package compat

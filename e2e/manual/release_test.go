@@ -17,9 +17,7 @@ var listedPage = regexp.MustCompile(`(?m)^\t"([\w/-]+\.md)",$`)
 var breaks = []struct {
 	text        []string // is deleted from the released Go pages
 	upgradeStep string   // is in the changelog
-}{
-	{[]string{"ConfirmGroups: true,", "`ConfirmGroups`"}, "Remove the field `ConfirmGroups`"},
-}
+}{}
 
 // TestReleasedPages runs the latest release's manual against this build, because its procedures must keep working.
 func TestReleasedPages(t *testing.T) {

@@ -11,23 +11,24 @@ import (
 
 // The commits that count as released. Their data must keep working, and so must the manual of the latest.
 const (
-	Release1 = "a434c06"
-	Release2 = "9a48ee3"
-	Release3 = "daeb9e6"
-	Release4 = "3423e6a"
-	Release5 = "504b7af"
-	Release6 = "4d33b2f"
-	Release7 = "ba5d6e1"
-	Release8 = "21e2143"
-	Release9 = "c97eb30"
+	Release1  = "a434c06"
+	Release2  = "9a48ee3"
+	Release3  = "daeb9e6"
+	Release4  = "3423e6a"
+	Release5  = "504b7af"
+	Release6  = "4d33b2f"
+	Release7  = "ba5d6e1"
+	Release8  = "21e2143"
+	Release9  = "c97eb30"
+	Release10 = "b843255"
 
 	// Latest is the only release from which a rolling upgrade is supported.
-	Latest = Release9
+	Latest = Release10
 )
 
 // Releases returns all released commits, oldest first.
 func Releases() []string {
-	return []string{Release1, Release2, Release3, Release4, Release5, Release6, Release7, Release8, Release9}
+	return []string{Release1, Release2, Release3, Release4, Release5, Release6, Release7, Release8, Release9, Release10}
 }
 
 // ErrNoHistory means that a released commit is missing from a shallow clone.

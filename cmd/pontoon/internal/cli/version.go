@@ -12,7 +12,7 @@ import (
 )
 
 // Version is the release that this source tree is, or leads to. deploy/release reads it from this line.
-const Version = "0.9.0"
+const Version = "0.10.0"
 
 type versionInfo struct {
 	Version  string `json:"version"`
