@@ -42,7 +42,7 @@ func newCluster(t *testing.T, nodes fsm.NodeID, ownStore bool) *cluster {
 	c := &cluster{T: t, nodes: map[fsm.NodeID]*process{}}
 	t.Cleanup(c.proxies.Wait)
 	for id := fsm.NodeID(1); id <= nodes; id++ {
-		c.nodes[id] = &process{config: serverConfig{id, t.TempDir(), map[fsm.NodeID]string{}, ownStore, true}}
+		c.nodes[id] = &process{config: serverConfig{id, t.TempDir(), map[fsm.NodeID]string{}, ownStore}}
 	}
 	for id, p := range c.nodes {
 		for peer, to := range c.nodes {

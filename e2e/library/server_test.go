@@ -89,7 +89,6 @@ type serverConfig struct {
 	Dir      string
 	Peers    map[fsm.NodeID]string
 	OwnStore bool
-	Confirm  bool // only the server of 0.8.0 reads it
 }
 
 // Request is a call of a node's API.

@@ -25,14 +25,13 @@ func TestMixedVersions(t *testing.T) {
 	c := newCluster(t, nodes, false)
 	const perRound = 5
 	created := fsm.GroupID(perRound)
-	eachGroup(created, func(g fsm.GroupID) { c.create(g, 1, 2, 3) }) // confirmed groups survive a rollback too
+	eachGroup(created, func(g fsm.GroupID) { c.create(g, 1, 2, 3) }) // these groups have to survive a rollback
 	eachGroup(created, func(g fsm.GroupID) { c.compareReplicas(g) })
 	counts := make([]uint64, 100)
 	for _, upgraded := range []fsm.NodeID{0, 2, 4, 1, nodes} {
 		for id, p := range c.nodes {
 			c.kill(id)
 			p.binary = released
-			p.config.Confirm = upgraded > 0 // the first round leaves unconfirmed groups, which must survive the upgrade
 			if id <= upgraded {
 				p.binary = ""
 			}
