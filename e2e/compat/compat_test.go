@@ -70,7 +70,7 @@ func TestReleasedData(t *testing.T) {
 				}
 				c.checkPermissionsAndQuota()
 				if since(checkout.Release4) {
-					c.checkRules()
+					c.checkRules(since(checkout.Release10))
 					c.checkLeases()
 				}
 				if since(checkout.Release7) {
@@ -82,6 +82,10 @@ func TestReleasedData(t *testing.T) {
 				if since(checkout.Release8) {
 					c.checkDeletedTenant()
 					c.checkStepRecord()
+				}
+				if since(checkout.Release10) {
+					c.checkRetired()
+					c.checkOperator()
 				}
 				backedUp := c.read("now.json")
 				if revision := backupRevisions[release]; revision != "" && stop == "clean" {
@@ -225,13 +229,24 @@ func (c *cluster) checkRejected(user, reason string, args ...string) {
 	}
 }
 
-// checkRules lists the rules as a viewer. Their eligible nodes depend on the labels.
-func (c *cluster) checkRules() {
+// checkOperator checks that the operator role still allows a change of placement, and no read.
+func (c *cluster) checkOperator() {
+	const operator = "mover:example"
+	if _, err := c.runAs(operator, c.bin, "range", "split", "k/2", "--dry-run"); err != nil {
+		c.t.Error(err)
+	}
+	c.checkRejected(operator, "permission denied", "get", "k/1")
+}
+
+// checkRules lists the rules as a viewer. Their eligible nodes depend on the labels. If the release had no choice of
+// fallback, every rule that requires or forbids labels has to fall back.
+func (c *cluster) checkRules(choosesFallback bool) {
 	var got, want struct {
 		Rules []struct {
 			Prefix                   string
 			Replicas                 int
 			Require, Forbid, Leaders []string
+			Fallback                 bool
 			Status                   struct{ Nodes []string }
 		}
 	}
@@ -239,6 +254,11 @@ func (c *cluster) checkRules() {
 	must(c.t, err)
 	must(c.t, json.Unmarshal(out, &got))
 	must(c.t, json.Unmarshal(c.read("rules.json"), &want))
+	if !choosesFallback {
+		for i, rule := range want.Rules {
+			want.Rules[i].Fallback = len(rule.Require) > 0 || len(rule.Forbid) > 0
+		}
+	}
 	if len(want.Rules) == 0 || !reflect.DeepEqual(got, want) {
 		c.t.Errorf("the rules differ:\n got %+v\nwant %+v", got, want)
 	}

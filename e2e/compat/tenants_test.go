@@ -93,6 +93,23 @@ func (c *cluster) checkDeletedTenant() {
 	}
 }
 
+// checkRetired checks that the retired names and prefixes are the same, and that no new user gets such a name.
+func (c *cluster) checkRetired() {
+	var got, want struct {
+		Retired []struct {
+			Name, Prefix  string
+			PrefixRetired bool
+			UserNames     int
+		}
+	}
+	must(c.t, json.Unmarshal(c.run(c.bin, "tenant", "list", "--retired", "-o", "json"), &got))
+	must(c.t, json.Unmarshal(c.read("retired.json"), &want))
+	if len(want.Retired) == 0 || !reflect.DeepEqual(got, want) {
+		c.t.Errorf("the retired names and prefixes differ:\n got %+v\nwant %+v", got, want)
+	}
+	c.checkRejected(c.user, "retired", "user", "add", "gone:example")
+}
+
 func (c *cluster) checkValue(user, key, revision, want string) {
 	c.t.Helper()
 	got, err := c.runAs(user, *etcdctl, "get", key, "--rev", revision, "--print-value-only")
