@@ -40,7 +40,7 @@ var releaseFlags = map[string][]string{
 var backupRevisions = map[string]string{checkout.Release4: "33", checkout.Release5: "200000000096"}
 
 // TestReleasedData starts the current code on each archive, and compares what etcdctl reads with what it read from
-// the release.
+// the release. A killed cluster first has to serve without one of its nodes.
 func TestReleasedData(t *testing.T) {
 	var bin string
 	if *etcdctl != "" {
@@ -59,12 +59,20 @@ func TestReleasedData(t *testing.T) {
 					t.Skip("needs -compat.etcdctl")
 				}
 				c := newCluster(t, bin, archive, releaseFlags[release])
-				must(t, c.Start(c.ctx))
+				if stop == "killed" {
+					c.startWithoutFirst()
+				} else {
+					must(t, c.Start(c.ctx))
+				}
 				if since(checkout.Release6) && stop == "killed" {
 					c.checkInFlightTxns()
 				}
 				c.compareData("now.json", "past.json", "lease.json")
 				c.run(*etcdctl, "put", "after/upgrade", "1")
+				c.run(*etcdctl, "role", "add", "after-upgrade") // the first release lacks this feature of the baseline
+				if stop == "killed" {
+					c.checkFirstJoins()
+				}
 				if release == checkout.Release1 {
 					return // it had no users, quotas or backups
 				}
@@ -129,6 +137,8 @@ type cluster struct {
 	bin  string
 	dir  string
 	user string // name:password, or empty
+
+	asked []*proc.Node // the nodes that commands connect to, if not all
 }
 
 // newCluster unpacks an archive, and does not start its nodes.
@@ -323,9 +333,20 @@ func (c *cluster) run(program string, args ...string) []byte {
 	return out
 }
 
+// endpoints returns the client URLs that commands connect to.
+func (c *cluster) endpoints() (urls []string) {
+	if c.asked == nil {
+		return c.Endpoints()
+	}
+	for _, n := range c.asked {
+		urls = append(urls, n.Client)
+	}
+	return urls
+}
+
 func (c *cluster) command(user, program string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(c.ctx, program, args...)
-	cmd.Env = append(os.Environ(), "ETCDCTL_ENDPOINTS="+strings.Join(c.Endpoints(), ","),
+	cmd.Env = append(os.Environ(), "ETCDCTL_ENDPOINTS="+strings.Join(c.endpoints(), ","),
 		"ETCDCTL_USER="+user, "ETCDCTL_DIAL_TIMEOUT=30s", "ETCDCTL_COMMAND_TIMEOUT=30s")
 	return cmd
 }

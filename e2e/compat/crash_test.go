@@ -5,10 +5,37 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"reflect"
 	"strconv"
 	"strings"
 	"testing"
 )
+
+// startWithoutFirst starts all nodes but n0. In every archive, it has no range alone, and leads most of them.
+func (c *cluster) startWithoutFirst() {
+	c.asked = c.Nodes[1:]
+	for _, n := range c.asked {
+		must(c.t, n.Start())
+	}
+	for _, n := range c.asked {
+		must(c.t, n.WaitReady(c.ctx))
+	}
+}
+
+// checkFirstJoins starts n0 after startWithoutFirst. It has to serve the same keys as the others, from equal replicas.
+func (c *cluster) checkFirstJoins() {
+	want := c.run(*etcdctl, "get", "", "--from-key", "-w", "json")
+	must(c.t, c.Nodes[0].Start())
+	must(c.t, c.Nodes[0].WaitReady(c.ctx))
+
+	c.asked = c.Nodes[:1]
+	got := c.run(*etcdctl, "get", "", "--from-key", "-w", "json")
+	if !reflect.DeepEqual(c.parse(got), c.parse(want)) {
+		c.t.Errorf("the node that joined later serves other keys:\n got %.2000s\nwant %.2000s", got, want)
+	}
+	c.asked = nil
+	c.run(c.bin, "range", "check")
+}
 
 // checkInFlightTxns checks that each writer's keys are from one transaction: the last acknowledged one, or the next.
 // It then deletes them, because now.json predates them.

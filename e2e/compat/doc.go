@@ -1,4 +1,5 @@
-// Package compat checks that the current code opens the data directories and backups of every release.
+// Package compat checks that the current code opens the data directories and backups of every release. A cluster that was
+// killed starts with one node of three down, which joins later.
 //
 // testdata has a directory for each release, named after its commit. In it, clean.tar.xz holds a cluster that was
 // stopped with SIGTERM, and killed.tar.xz one that was stopped with SIGKILL. Each archive contains:
