@@ -12,8 +12,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestGarbageOfBothFormats writes and compacts with 0.3.0, after an upgrade, after a rollback and after
-// finish-upgrade. In the end the engine must have exactly one version of each live key.
+// TestGarbageOfBothFormats writes and compacts with 0.3.0, after an upgrade to the latest release, after its rollback, and
+// twice with the current code. In the end the engine must have exactly one version of each live key.
 func TestGarbageOfBothFormats(t *testing.T) {
 	c := start(t, checkout.Release4, 1, func(c *cluster) string { return c.last })
 	check := func(_ any, err error) {
@@ -22,10 +22,11 @@ func TestGarbageOfBothFormats(t *testing.T) {
 		}
 	}
 	const rounds = 5
+	restarts := [rounds]string{1: build(t, checkout.Latest), 2: c.last, 3: c.now}
 	live := map[string]bool{}
 	// In a round, each key is put, deleted or left alone. There is a key for every such sequence.
 	for round, digit := 0, 1; round < rounds; round, digit = round+1, digit*3 {
-		if bin := [rounds]string{1: c.now, 2: c.last, 3: c.now}[round]; bin != "" {
+		if bin := restarts[round]; bin != "" {
 			c.restart(0, bin)
 		}
 		if round == 3 {

@@ -16,8 +16,25 @@ import (
 	"go.uber.org/zap"
 )
 
-// remedy is part of the error with which a node rejects a peer that is older than 0.8.0.
-const remedy = "restart all older nodes on the new release; for a rolling upgrade, first take all nodes through each release to 0.8.0"
+// remedy is part of the error with which a node rejects a peer that is older than 0.9.0.
+const remedy = "restart all older nodes on the new release; for a rolling upgrade, first take all nodes through each release to 0.9.0"
+
+// newestRejected is the newest release that cannot be a peer.
+const newestRejected = checkout.Release9
+
+// baselineRelease is the release whose features the current code enables without finish-upgrade.
+const baselineRelease = checkout.Release9
+
+// releasesThrough returns a release and all earlier ones.
+func releasesThrough(newest string) []string {
+	releases := checkout.Releases()
+	return releases[:slices.Index(releases, newest)+1]
+}
+
+// createdSince reports whether the cluster began on a release or a later one.
+func (c *cluster) createdSince(release string) bool {
+	return slices.Index(checkout.Releases(), c.release) >= slices.Index(checkout.Releases(), release)
+}
 
 // onReleases runs a test on a cluster of each release.
 func onReleases(t *testing.T, releases []string, test func(c *cluster, l *ledger)) {
@@ -31,31 +48,23 @@ func onReleases(t *testing.T, releases []string, test func(c *cluster, l *ledger
 	}
 }
 
-// TestOlderPeerIsRejected attempts a rolling upgrade. Whichever release has the quorum keeps serving, both sides log
-// the remedy, and each node can still go back or forward with its data.
+// TestOlderPeerIsRejected attempts a rolling upgrade. Whichever release has the quorum keeps serving, and both sides log
+// the remedy. An upgraded node can go back as long as the old nodes have the quorum, and an old one can always go forward.
 func TestOlderPeerIsRejected(t *testing.T) {
-	releases := checkout.Releases()
-	older := releases[:slices.Index(releases, checkout.Release9)]
-	exitWhenRejected := releases[:slices.Index(releases, checkout.Release4)] // later ones keep dialing
-	onReleases(t, older, func(c *cluster, l *ledger) {
+	exitWhenRejected := releasesThrough(checkout.Release3) // later ones keep dialing
+	onReleases(t, releasesThrough(newestRejected), func(c *cluster, l *ledger) {
 		c.stop(c.Nodes[:1])
 		c.launch(c.Nodes[:1], c.now)
 		c.awaitRemedy(c.Nodes)
 		l.write(c.Nodes[1:], 50)
 
-		upgradeTwo := func() {
-			c.stop(c.Nodes[:2])
-			c.launch(c.Nodes[:2], c.now)
-			c.awaitReady(c.Nodes[:2])
-			l.write(c.Nodes[:2], 50)
-		}
-		upgradeTwo()
-		c.stop(c.Nodes[:2])
-		c.launch(c.Nodes[:2], c.last)
-		c.awaitReady(c.Nodes)
+		c.restart(0, c.last)
 		l.verify(c.Nodes)
 
-		upgradeTwo()
+		c.stop(c.Nodes[:2])
+		c.launch(c.Nodes[:2], c.now)
+		c.awaitReady(c.Nodes[:2])
+		l.write(c.Nodes[:2], 50)
 		if err := c.Nodes[2].Kill(); err != nil { // the first release can hang in a shutdown without a quorum
 			c.t.Fatal(err)
 		}
@@ -76,7 +85,7 @@ func TestOlderPeerIsRejected(t *testing.T) {
 
 // TestOlderNodeCannotJoin: the node logs the remedy, which works on its data directory.
 func TestOlderNodeCannotJoin(t *testing.T) {
-	c := start(t, checkout.Release8, 1, func(c *cluster) string { return c.last })
+	c := start(t, newestRejected, 1, func(c *cluster) string { return c.last })
 	c.restart(0, c.now)
 	if _, err := c.Join(); err != nil { // with the release that created the cluster
 		t.Fatal(err)
@@ -91,7 +100,7 @@ func TestOlderNodeCannotJoin(t *testing.T) {
 }
 
 // TestFullRestart kills all nodes under load, so that their logs have entries that are not applied, and starts
-// them on the current code.
+// them on the current code. That enables the baseline at once, and the later features with finish-upgrade.
 func TestFullRestart(t *testing.T) {
 	onReleases(t, checkout.Releases(), func(c *cluster, l *ledger) {
 		l.crashUnderLoad()
@@ -101,9 +110,14 @@ func TestFullRestart(t *testing.T) {
 		l.verify(c.Nodes)
 		l.write(c.Nodes, 50)
 
-		c.checkFeatures(c.release != checkout.Release1)
+		c.checkBaseline(c.Nodes)
+		if !c.createdSince(baselineRelease) {
+			c.keptOut(c.Nodes[2])
+			c.well()
+		}
+		c.checkOperatorRole(c.createdSince(checkout.Release10))
 		c.finish()
-		c.checkFeatures(true)
+		c.checkOperatorRole(true)
 		l.write(c.Nodes, 50)
 		if c.gainsFeatures() {
 			c.keptOut(c.Nodes[2])
@@ -116,16 +130,52 @@ func TestFullRestart(t *testing.T) {
 	})
 }
 
-// checkFeatures checks whether two features that the first release lacks are enabled: roles, and the history of a
-// key that one transaction deletes and puts.
-func (c *cluster) checkFeatures(enabled bool) {
+// TestFullRestartWithNodeDown starts two nodes of three, in clusters that never finalized their last upgrade. They must
+// not wait for the third, which joins later.
+func TestFullRestartWithNodeDown(t *testing.T) {
+	for _, history := range []struct{ created, restarted string }{
+		{checkout.Release1, checkout.Latest},
+		{checkout.Release5, checkout.Release8},
+		{checkout.Release5, checkout.Latest},
+		{checkout.Release9, checkout.Latest},
+	} {
+		t.Run(history.created+" on "+history.restarted, func(t *testing.T) {
+			c := start(t, history.created, 3, func(c *cluster) string { return c.last })
+			l := &ledger{c: c, acked: map[string]int64{}}
+			l.crashUnderLoad()
+			c.launch(c.Nodes, build(t, history.restarted))
+			c.awaitReady(c.Nodes)
+			l.crashUnderLoad()
+
+			late, others := c.Nodes[:1], c.Nodes[1:]
+			c.launch(others, c.now)
+			c.awaitReady(others)
+			l.verify(others)
+			l.write(others, 50)
+			c.checkBaseline(others)
+
+			c.launch(late, c.now)
+			c.awaitReady(late)
+			c.well()
+			l.verify(c.Nodes)
+			c.equal()
+
+			c.checkOperatorRole(false)
+			c.finish()
+			c.checkOperatorRole(true)
+		})
+	}
+}
+
+// checkBaseline checks two features that the first release lacks: roles, and the history of a key that one transaction
+// deletes and puts.
+func (c *cluster) checkBaseline(nodes []*proc.Node) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.ctx, 10*time.Second)
 	defer cancel()
-	cli := c.client(c.Nodes)
-	_, err := cli.RoleAdd(ctx, fmt.Sprint(time.Now().UnixNano()))
-	if (err == nil) != enabled || err != nil && !strings.Contains(err.Error(), "finish-upgrade") {
-		c.t.Errorf("adding a role: got %v, want enabled=%v", err, enabled)
+	cli := c.client(nodes)
+	if _, err := cli.RoleAdd(ctx, "baseline"); err != nil {
+		c.t.Errorf("failed to add a role: %v", err)
 	}
 	const key = "~replaced" // the last one
 	if _, err := cli.Put(ctx, key, "before"); err != nil {
@@ -136,8 +186,27 @@ func (c *cluster) checkFeatures(enabled bool) {
 		c.t.Fatal(err)
 	}
 	past := <-cli.Watch(ctx, key, clientv3.WithRev(txn.Header.Revision))
-	if want := map[bool]int{false: 1, true: 2}[enabled]; past.Err() != nil || len(past.Events) != want {
-		c.t.Errorf("a replay returns %v, want %d events: %v", past.Events, want, past.Err())
+	if past.Err() != nil || len(past.Events) != 2 {
+		c.t.Errorf("a replay returns %v, want 2 events: %v", past.Events, past.Err())
+	}
+}
+
+// checkOperatorRole checks whether a feature of 0.9.0, which is not in the baseline, is enabled.
+func (c *cluster) checkOperatorRole(enabled bool) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.ctx, 10*time.Second)
+	defer cancel()
+	cli := c.client(c.Nodes)
+	user := fmt.Sprint(time.Now().UnixNano())
+	if _, err := cli.UserAddWithOptions(ctx, user, "", &clientv3.UserAddOptions{NoPassword: true}); err != nil {
+		c.t.Fatal(err)
+	}
+	_, err := cli.UserGrantRole(ctx, user, "pontoon:operator")
+	if enabled && err != nil {
+		c.t.Errorf("failed to grant the operator role: %v", err)
+	}
+	if !enabled && (err == nil || !strings.Contains(err.Error(), "finish-upgrade")) {
+		c.t.Errorf("granting the operator role: got %v, want it to wait for finish-upgrade", err)
 	}
 }
 
@@ -157,7 +226,12 @@ func (c *cluster) awaitRemedy(nodes []*proc.Node) {
 
 func (c *cluster) client(nodes []*proc.Node) *clientv3.Client {
 	c.t.Helper()
-	cli, err := clientv3.New(clientv3.Config{Endpoints: endpoints(nodes), Logger: zap.NewNop()})
+	return c.dial(endpoints(nodes))
+}
+
+func (c *cluster) dial(urls []string) *clientv3.Client {
+	c.t.Helper()
+	cli, err := clientv3.New(clientv3.Config{Endpoints: urls, Logger: zap.NewNop()})
 	if err != nil {
 		c.t.Fatal(err)
 	}

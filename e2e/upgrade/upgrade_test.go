@@ -70,6 +70,16 @@ func (c *cluster) gainsFeatures() bool {
 	return slices.Index(checkout.Releases(), c.release) <= slices.Index(checkout.Releases(), newestWithFewerFeatures)
 }
 
+// build returns the binary of a released commit.
+func build(t *testing.T, commit string) string {
+	t.Helper()
+	bin, err := checkout.Build(commit, t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return bin
+}
+
 // start builds a released commit and the current code, and starts nodes of one of them.
 func start(t *testing.T, commit string, nodes int, release func(c *cluster) string) *cluster {
 	t.Helper()
@@ -82,10 +92,7 @@ func startSplit(t *testing.T, commit string, nodes int, release func(c *cluster)
 	if !*wanted {
 		t.Skip("only with -upgrade.run, as .ci/upgrade has it")
 	}
-	last, err := checkout.Build(commit, t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	last := build(t, commit)
 	now, err := built()
 	if err != nil {
 		t.Fatal(err)
@@ -118,10 +125,15 @@ func (c *cluster) pontoon(args ...string) (string, error) { return c.pontoonAt(c
 
 // pontoonAt asks only some nodes. Those of the last release do not have all commands.
 func (c *cluster) pontoonAt(nodes []*proc.Node, args ...string) (string, error) {
+	return c.command(c.now, nodes, args...)
+}
+
+// command runs an operator's command of any release.
+func (c *cluster) command(bin string, nodes []*proc.Node, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(c.ctx, time.Minute)
 	defer cancel()
 	args = append(args, "--endpoints", strings.Join(endpoints(nodes), ","))
-	out, err := exec.CommandContext(ctx, c.now, args...).CombinedOutput()
+	out, err := exec.CommandContext(ctx, bin, args...).CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("pontoon %s: %w\n%s", strings.Join(args, " "), err, out)
 	}
@@ -187,8 +199,8 @@ func (c *cluster) move(i int, bin string) {
 func (c *cluster) restart(i int, bin string) {
 	c.t.Helper()
 	n, began, release := c.Nodes[i], time.Now(), "this release"
-	if bin == c.last {
-		release = "the last release"
+	if bin != c.now {
+		release = "an earlier release"
 	}
 	c.stop(c.Nodes[i : i+1])
 	c.launch(c.Nodes[i:i+1], bin)
@@ -303,14 +315,20 @@ func (c *cluster) upgradeUnderLoad(mixed func(upgraded []*proc.Node), finish fun
 	for _, v := range report.Violations[:min(len(report.Violations), 10)] {
 		t.Error(v)
 	}
+	c.finishLoad(l)
+}
+
+// finishLoad stops a load, and reports what its clients must not have seen.
+func (c *cluster) finishLoad(l *load) {
+	c.t.Helper()
 	wrong, err := l.finish()
 	if err != nil {
-		t.Error(err)
+		c.t.Error(err)
 	}
 	for _, text := range wrong[:min(len(wrong), 20)] {
-		t.Error(text)
+		c.t.Error(text)
 	}
-	t.Log(l.summary())
+	c.t.Log(l.summary())
 }
 
 // finish finalizes the upgrade.
