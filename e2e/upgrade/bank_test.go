@@ -46,7 +46,7 @@ func bankKey(kind string, i int) string {
 
 // startBank adds the bank to a load, which stops it and reports its faults.
 func (c *cluster) startBank(l *load) *bank {
-	b, cli := &bank{load: l, cluster: c}, c.client(c.Nodes)
+	b, cli := &bank{load: l, cluster: c}, c.dial(l.endpoints)
 	staff := make([]*teller, tellers)
 	for i := range staff {
 		staff[i] = &teller{bank: b, cli: cli, rng: rand.New(rand.NewPCG(1, uint64(i))), receipt: bankKey("receipt", i)}
