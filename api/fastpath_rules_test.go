@@ -21,7 +21,7 @@ import (
 
 // limitWrites gives a node a quota of one write per second on the prefix /limited/.
 func limitWrites(n *fakeNode) {
-	q := quota.Quota{Prefix: "/limited/", Limits: quota.Limits{Writes: 1}}
+	q := quota.Quota{Prefix: "/limited/", Writes: 1}
 	n.deps.Quotas = &quota.Table{}
 	n.deps.Quotas.Update(&pontoonpb.PlacementReply{
 		QuotaDigest: n.deps.Quotas.Digest() + 1,

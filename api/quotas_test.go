@@ -123,7 +123,7 @@ func TestRevokedTokenTakesNoConnectionQuota(t *testing.T) {
 // The gRPC server delays this kind of rejection.
 func TestRateLimitPushesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		limit, q := quota.Quota{Prefix: "a", Limits: quota.Limits{Writes: 1}}, quotas{table: &quota.Table{}}
+		limit, q := quota.Quota{Prefix: "a", Writes: 1}, quotas{table: &quota.Table{}}
 		q.table.Update(&pontoonpb.PlacementReply{
 			QuotaDigest: q.table.Digest() + 1,
 			Quotas:      []*pontoonpb.QuotaState{{Quota: limit.Setting(), Limits: limit.Value(), WriteShare: 1}},

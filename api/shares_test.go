@@ -143,7 +143,7 @@ func TestFullNodeReportsExpiredToken(t *testing.T) {
 
 func TestConnectionsOverQuotaEvictNothing(t *testing.T) {
 	withUsers(t, func(n *shared) {
-		q := quota.Quota{User: "quiet", Limits: quota.Limits{Connections: 1}}
+		q := quota.Quota{User: "quiet", Connections: 1}
 		n.deps.Quotas.Update(&pontoonpb.PlacementReply{
 			QuotaDigest: n.deps.Quotas.Digest() + 1,
 			Quotas:      []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value()}},

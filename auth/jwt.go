@@ -163,7 +163,7 @@ func (t *jwtTokens) read(_ *Copy, token string, _ time.Time) (*grant, error) {
 	if !hasUser || !hasRevision || revision < 0 {
 		return nil, errors.New("the token has no username or no revision")
 	}
-	g := &grant{Identity: Identity{User: user, Since: Certified - 1}}
+	g := &grant{User: user, Since: Certified - 1}
 	if revision < 1<<63 {
 		g.Since = uint64(revision)
 	}

@@ -165,7 +165,7 @@ func (w *world) revoke(id int64) {
 			if last.pending {
 				w.resolve(last)
 			}
-			v := &version{Event: kvevent.Event{Key: last.Key, Rev: w.current, Op: uint32(k), Tombstone: true}}
+			v := &version{Key: last.Key, Rev: w.current, Op: uint32(k), Tombstone: true}
 			w.all = append(w.all, v)
 			w.resolve(v)
 		}

@@ -318,8 +318,7 @@ func (s *Service) Hash(ctx context.Context, at ids.Revision) (h Hash, err error)
 // heldTooShort explains that history is gone although it was held: a node ran short of room, or this one was stopped, or
 // cut off from the placement group, for longer than a hold lasts.
 func heldTooShort(err error) error {
-	var gone *kvevent.CompactedError
-	if errors.As(err, &gone) {
+	if gone, ok := errors.AsType[*kvevent.CompactedError](err); ok {
 		return status.Errorf(codes.Unavailable,
 			"pontoon: a compaction has removed history that was being read (%v): try again, and free some space if a node is "+
 				"almost full", gone)

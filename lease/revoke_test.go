@@ -131,8 +131,7 @@ func TestRevokeOutlivesItsClient(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
 		defer cancel()
 		_, err := s.Revoke(ctx, 1)
-		var ambiguous *ids.AmbiguousError
-		if !errors.As(err, &ambiguous) {
+		if _, ok := errors.AsType[*ids.AmbiguousError](err); !ok {
 			t.Errorf("%v", err)
 		}
 		pass(5 * time.Second)

@@ -148,15 +148,15 @@ func TestRenewalsShareCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, []int64{1000, 2000})
 		s := w.service(t, Config{})
-		for id := int64(0); id < 3000; id++ {
+		for id := range int64(3000) {
 			w.leases[id] = &record{name: name{id, 1}, ttl: 5}
 		}
 		r := newResults()
-		for id := int64(0); id < 3001; id++ {
+		for id := range int64(3001) {
 			r.renew(s, id)
 		}
 		pass(time.Second)
-		for id := int64(0); id < 3000; id++ {
+		for id := range int64(3000) {
 			if r.ttl[id] != 5 || r.err[id] != nil {
 				t.Fatalf("lease %d: %d, %v", id, r.ttl[id], r.err[id])
 			}
@@ -176,17 +176,17 @@ func TestRenewalsFindTheirRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, []int64{10})
 		s := w.service(t, Config{})
-		for id := int64(0); id < 20; id++ {
+		for id := range int64(20) {
 			w.leases[id] = &record{name: name{id, 1}, ttl: 5}
 		}
 		stale := &staleOwner{world: w}
 		s.records = stale
 		r := newResults()
-		for id := int64(0); id < 20; id++ {
+		for id := range int64(20) {
 			r.renew(s, id)
 		}
 		pass(time.Second)
-		for id := int64(0); id < 20; id++ {
+		for id := range int64(20) {
 			if r.ttl[id] != 5 || r.err[id] != nil {
 				t.Errorf("lease %d: %d, %v", id, r.ttl[id], r.err[id])
 			}
@@ -212,8 +212,7 @@ func (o *staleOwner) Owner(key []byte) ids.RangeID {
 
 func (o *staleOwner) Step(ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply protoMessage, again bool) error {
 	err := o.world.Step(ctx, key, kind, req, reply, again)
-	var wrong *ids.WrongRangeError
-	if errors.As(err, &wrong) {
+	if _, ok := errors.AsType[*ids.WrongRangeError](err); ok {
 		o.mu.Lock()
 		o.learnt = true
 		o.mu.Unlock()

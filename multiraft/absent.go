@@ -40,7 +40,7 @@ func (a *absentReplicas) answer(h *Host, from ids.NodeID, m *pontoonpb.RaftMessa
 	if gone, err := h.cfg.Engine.Tombstone(ids.RangeID(m.GetRangeId())); err != nil || gone >= ids.ReplicaID(m.GetToReplica()) {
 		return
 	}
-	reply := &raftpb.Message{To: msg.From, From: proto.Uint64(m.GetToReplica()), Term: msg.Term}
+	reply := &raftpb.Message{To: msg.From, From: new(m.GetToReplica()), Term: msg.Term}
 	var payload []byte
 	switch {
 	case msg.GetType() == raftpb.MsgHeartbeat:
@@ -48,7 +48,7 @@ func (a *absentReplicas) answer(h *Host, from ids.NodeID, m *pontoonpb.RaftMessa
 		payload = encodeMessage(reply)
 	case msg.GetType() == raftpb.MsgApp && a.patient(ids.RangeID(m.GetRangeId()), h.cfg.HeartbeatInterval):
 		reply.Type = raftpb.MsgAppResp.Enum()
-		reply.Index, reply.Reject, reply.RejectHint = msg.Index, proto.Bool(true), proto.Uint64(0)
+		reply.Index, reply.Reject, reply.RejectHint = msg.Index, new(true), proto.Uint64(0)
 		payload = encodeMessage(reply)
 	case msg.GetType() == raftpb.MsgPreVote && a.patient(ids.RangeID(m.GetRangeId()), h.cfg.ElectionTimeout):
 		payload = note{kind: noteAbsent, from: m.GetToReplica()}.encode()

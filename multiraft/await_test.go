@@ -11,8 +11,8 @@ import (
 
 func ackOf(term, index uint64) *raftpb.Message {
 	return &raftpb.Message{
-		Type: raftpb.MsgAppResp.Enum(), To: proto.Uint64(1), From: proto.Uint64(2), Term: proto.Uint64(term),
-		Index: proto.Uint64(index),
+		Type: raftpb.MsgAppResp.Enum(), To: proto.Uint64(1), From: proto.Uint64(2), Term: new(term),
+		Index: new(index),
 	}
 }
 
@@ -20,7 +20,7 @@ func ackOf(term, index uint64) *raftpb.Message {
 func beatOf(term uint64, context string) *raftpb.Message {
 	return &raftpb.Message{
 		Type: raftpb.MsgHeartbeatResp.Enum(), To: proto.Uint64(1), From: proto.Uint64(2),
-		Term: proto.Uint64(term), Context: []byte(context),
+		Term: new(term), Context: []byte(context),
 	}
 }
 
@@ -34,7 +34,7 @@ func TestPlainAnswer(t *testing.T) {
 		t.Errorf("an answer to a heartbeat: %v in %v, %v", typ, at, ok)
 	}
 	refusal := ackOf(7, 300)
-	refusal.Reject = proto.Bool(true)
+	refusal.Reject = new(true)
 	vote := ackOf(7, 300)
 	vote.Type = raftpb.MsgVoteResp.Enum()
 	whole := encodeMessage(ackOf(7, 300))

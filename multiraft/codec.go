@@ -9,7 +9,6 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 )
 
 // pontoonpb.RaftMessage.Message contains a raftpb.Message in its protobuf form, or one of this package's
@@ -389,5 +388,5 @@ func checkMessage(m *raftpb.Message) error {
 }
 
 func newHardState(term, vote, commit uint64) *raftpb.HardState {
-	return &raftpb.HardState{Term: proto.Uint64(term), Vote: proto.Uint64(vote), Commit: proto.Uint64(commit)}
+	return &raftpb.HardState{Term: new(term), Vote: new(vote), Commit: new(commit)}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 func randomMessage(rng *rand.Rand) *raftpb.Message {
-	u := func() *uint64 { return proto.Uint64(rng.Uint64N(1<<20) + 1) }
+	u := func() *uint64 { return new(rng.Uint64N(1<<20) + 1) }
 	types := []raftpb.MessageType{
 		raftpb.MsgApp, raftpb.MsgAppResp, raftpb.MsgVote, raftpb.MsgPreVoteResp, raftpb.MsgHeartbeat, raftpb.MsgTimeoutNow,
 	}
@@ -18,7 +18,7 @@ func randomMessage(rng *rand.Rand) *raftpb.Message {
 		Type: types[rng.IntN(len(types))].Enum(), To: u(), From: u(), Term: proto.Uint64(1 << 40), LogTerm: u(), Index: u(), Commit: u(),
 	}
 	if rng.IntN(2) == 0 {
-		m.Reject, m.RejectHint = proto.Bool(true), u()
+		m.Reject, m.RejectHint = new(true), u()
 	} else if carriesReplicated(m) && rng.IntN(2) == 0 {
 		m.RejectHint = u()
 	}
@@ -28,8 +28,8 @@ func randomMessage(rng *rand.Rand) *raftpb.Message {
 	if m.GetType() == raftpb.MsgApp {
 		for i := range rng.IntN(5) {
 			e := &raftpb.Entry{
-				Type: raftpb.EntryType(rng.IntN(3)).Enum(), Term: proto.Uint64(m.GetLogTerm() + uint64(i)),
-				Index: proto.Uint64(m.GetIndex() + 1 + uint64(i)),
+				Type: raftpb.EntryType(rng.IntN(3)).Enum(), Term: new(m.GetLogTerm() + uint64(i)),
+				Index: new(m.GetIndex() + 1 + uint64(i)),
 			}
 			if rng.IntN(4) > 0 {
 				e.Data = make([]byte, 1+rng.IntN(300))

@@ -12,7 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // dropRule decides whether a Raft message or note is lost.
@@ -76,7 +75,7 @@ func testDismissal(t *testing.T, oneKnows bool) {
 	leader.inspect(r, func(g *Group, _ *machine) {
 		if _, err := g.ProposeConfChange(&raftpb.ConfChangeV2{
 			Transition: raftpb.ConfChangeTransitionJointImplicit.Enum(),
-			Changes:    []*raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: proto.Uint64(uint64(removed.id))}},
+			Changes:    []*raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: new(uint64(removed.id))}},
 		}); err != nil {
 			t.Error(err)
 		}

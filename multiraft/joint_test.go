@@ -28,7 +28,7 @@ func (m *jointProposer) Process(g *Group) bool {
 	if m.mine == nil {
 		m.mine = map[uint64]string{}
 		add := func(id uint64) *raftpb.ConfChangeSingle {
-			return &raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(id)}
+			return &raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: new(id)}
 		}
 		if _, err := g.ProposeConfChange(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{add(7), add(8)}}); err != nil {
 			m.t.Error(err)

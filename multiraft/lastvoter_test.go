@@ -7,7 +7,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // TestReadOfLastVoter: a leader requests a read index, and becomes the only voter before the other voter has
@@ -21,7 +20,7 @@ func TestReadOfLastVoter(t *testing.T) {
 		leader := c.leader(r)
 		group, m := leader.host.Group(r), leader.machines[r]
 		other := 3 - uint64(group.replica)
-		cc := raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: proto.Uint64(other)}
+		cc := raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: new(other)}
 		step := 0
 		synctest.Wait()
 		group.sm = &proposer{machine: m, do: func(g *Group) { // no turn is running: the group was quiet

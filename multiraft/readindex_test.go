@@ -85,7 +85,7 @@ func TestRemovedLeaderReads(t *testing.T) {
 		c.eventually(5*time.Second, "a leader", c.allLed)
 		leader := c.leader(r)
 		group, m := leader.host.Group(r), leader.machines[r]
-		cc := raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: proto.Uint64(uint64(group.replica))}
+		cc := raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: new(uint64(group.replica))}
 		done := false
 		sm := &proposer{machine: m, do: func(g *Group) {
 			if !done {
@@ -136,8 +136,8 @@ func TestForgottenLeaderVotes(t *testing.T) {
 			}
 		}
 		ask := &raftpb.Message{
-			Type: raftpb.MsgPreVote.Enum(), From: proto.Uint64(9), To: proto.Uint64(uint64(follower.replica)),
-			Term: proto.Uint64(follower.appender.hard.GetTerm() + 1), Index: proto.Uint64(100), LogTerm: proto.Uint64(100),
+			Type: raftpb.MsgPreVote.Enum(), From: proto.Uint64(9), To: new(uint64(follower.replica)),
+			Term: new(follower.appender.hard.GetTerm() + 1), Index: proto.Uint64(100), LogTerm: proto.Uint64(100),
 		}
 		votes := func() bool { // called directly, because nothing else runs in the bubble
 			follower.raft.Step(ask)

@@ -8,7 +8,6 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // TestRemovedHasMore: a replica leads when its own removal is committed. It has appended more entries, which
@@ -26,7 +25,7 @@ func TestRemovedHasMore(t *testing.T) {
 		var end uint64                                            // of the joint configuration
 		goes.inspect(r, func(g *Group, _ *machine) {
 			change := func(kind raftpb.ConfChangeType, id uint64) *raftpb.ConfChangeSingle {
-				return &raftpb.ConfChangeSingle{Type: kind.Enum(), NodeId: proto.Uint64(id)}
+				return &raftpb.ConfChangeSingle{Type: kind.Enum(), NodeId: new(id)}
 			}
 			// These are two changes at once. So raft uses a joint configuration, and ends it by itself.
 			index, err := g.ProposeConfChange(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{
@@ -67,7 +66,7 @@ func TestConfChangeCommitIsNotDelayed(t *testing.T) {
 			c.leader(r).inspect(r, func(g *Group, _ *machine) {
 				var err error
 				index, err = g.ProposeConfChange(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{
-					{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(learner)},
+					{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: new(learner)},
 				}})
 				if err != nil {
 					t.Error(err)
@@ -109,8 +108,8 @@ func TestCandidateHearsWhatIsCommitted(t *testing.T) {
 		own := behind.host.Group(r).Status()
 		wake := note{kind: noteWake, from: uint64(leader.id), term: own.Term, commit: own.Last, serial: own.Term}
 		vote := &raftpb.Message{
-			Type: raftpb.MsgPreVoteResp.Enum(), From: proto.Uint64(uint64(leader.id)), To: proto.Uint64(uint64(behind.id)),
-			Term: proto.Uint64(own.Term + 1),
+			Type: raftpb.MsgPreVoteResp.Enum(), From: new(uint64(leader.id)), To: new(uint64(behind.id)),
+			Term: new(own.Term + 1),
 		}
 		for _, m := range [][]byte{wake.encode(), encodeMessage(vote)} {
 			behind.host.HandleRaft(leader.id, []*pontoonpb.RaftMessage{{RangeId: uint64(r), ToReplica: uint64(behind.id), Message: m}})

@@ -84,7 +84,7 @@ func (p *replicaPlan) on(n ids.NodeID) int {
 }
 
 func (p *replicaPlan) change(kind raftpb.ConfChangeType, id ids.ReplicaID) {
-	p.cc.Changes = append(p.cc.Changes, &raftpb.ConfChangeSingle{Type: kind.Enum(), NodeId: proto.Uint64(uint64(id))})
+	p.cc.Changes = append(p.cc.Changes, &raftpb.ConfChangeSingle{Type: kind.Enum(), NodeId: new(uint64(id))})
 }
 
 func (p *replicaPlan) add(n ids.NodeID) error {

@@ -19,7 +19,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // logSize returns the number of entries in a replica's log, and the bytes of those in memory.
@@ -207,7 +206,7 @@ func TestSnapshotFollowsWhatIsCommitted(t *testing.T) {
 		})
 		synctest.Wait()
 		heartbeat := &raftpb.Message{
-			Type: raftpb.MsgHeartbeat.Enum(), From: proto.Uint64(uint64(leader.id)), To: proto.Uint64(uint64(behind.id)),
+			Type: raftpb.MsgHeartbeat.Enum(), From: new(uint64(leader.id)), To: new(uint64(behind.id)),
 			Term: &term, Commit: &last,
 		}
 		behind.host.HandleRaft(leader.id, []*pontoonpb.RaftMessage{

@@ -10,7 +10,6 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
-	"google.golang.org/protobuf/proto"
 )
 
 // A leader whose disk hangs still sends heartbeats, but cannot commit or apply anything. Its followers
@@ -157,8 +156,8 @@ func (h *Host) sendTimeoutNow(s Status, replicas []ids.ReplicaDesc, round int) {
 			continue
 		}
 		m := &raftpb.Message{
-			Type: raftpb.MsgTimeoutNow.Enum(), Term: proto.Uint64(s.Term),
-			To: proto.Uint64(uint64(r.Replica)), From: proto.Uint64(uint64(s.Replica)),
+			Type: raftpb.MsgTimeoutNow.Enum(), Term: new(s.Term),
+			To: new(uint64(r.Replica)), From: new(uint64(s.Replica)),
 		}
 		h.cfg.Transport.SendRaft(r.Node, []*pontoonpb.RaftMessage{{
 			RangeId: uint64(s.Range), ToReplica: uint64(r.Replica), Message: encodeMessage(m),

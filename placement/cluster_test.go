@@ -251,9 +251,7 @@ func TestFailover(t *testing.T) {
 					if i == victim {
 						continue
 					}
-					wg.Add(1)
-					go func() {
-						defer wg.Done()
+					wg.Go(func() {
 						for range 50 {
 							before := ids.Revision(newest.Load())
 							a := n.take(t, 1)
@@ -270,7 +268,7 @@ func TestFailover(t *testing.T) {
 							all = append(all, a.First)
 							mu.Unlock()
 						}
-					}()
+					})
 				}
 				wg.Wait()
 				// The time of raft's elections, some with split votes, is not counted.

@@ -81,7 +81,7 @@ func (q *quotas) follow(k *catalog.Catalog) (bad []error) {
 	}
 	for _, t := range k.Auth().Tenants() {
 		// Nodes ignore a quota without a limit.
-		set := quota.Quota{Prefix: string(t.Prefix), Limits: quota.Limits{Keys: math.MaxInt64}}
+		set := quota.Quota{Prefix: string(t.Prefix), Keys: math.MaxInt64}
 		if len(all[set.Setting()]) == 0 && set.Check() == nil {
 			add(listedQuota{Quota: set, name: set.Setting(), value: set.Value(), span: set.Span(), implicit: true})
 		}

@@ -228,7 +228,7 @@ func TestWriteShares(t *testing.T) {
 func TestOnlyUsedQuotasTravel(t *testing.T) {
 	c := newQuotaCase(t)
 	for i := 1; i < quota.Max; i++ {
-		q := quota.Quota{User: fmt.Sprint(i), Limits: quota.Limits{Connections: 1}}
+		q := quota.Quota{User: fmt.Sprint(i), Connections: 1}
 		c.k.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
 			PutSetting: &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()}}})
 	}

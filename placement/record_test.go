@@ -33,7 +33,7 @@ func TestStepsAreSavedInBatches(t *testing.T) {
 	writes := func(from time.Duration, busy bool) (n int) {
 		for now := from; now < from+time.Minute; now += time.Second {
 			if busy {
-				s.recordLocked(time.Now(), steplog.Done{Step: balancer.Step{Kind: balancer.Split}})
+				s.recordLocked(time.Now(), steplog.Done{Kind: balancer.Split})
 			}
 			_, steps := s.reports.takeUnsaved(now, time.Time{}, false)
 			n += b2i(steps != nil)
@@ -54,7 +54,7 @@ func TestHandOverSavesSteps(t *testing.T) {
 		s, next := c.nodes[old].service, c.nodes[(old+1)%3]
 		s.reports.mu.Lock()
 		s.reports.seen.steps, s.reports.seen.saved = steplog.Decode(nil, time.Now()), s.cfg.Clock.Now()
-		s.recordLocked(time.Now(), steplog.Done{Step: balancer.Step{Kind: balancer.Merge, Range: 7, Other: 8}})
+		s.recordLocked(time.Now(), steplog.Done{Kind: balancer.Merge, Range: 7, Other: 8})
 		s.reports.mu.Unlock()
 		c.must(s.TransferTo(t.Context(), next.id))
 		next.take(t, 1)

@@ -206,7 +206,7 @@ func (w *leaseSim) deleteSpan(out map[string][]leaseVersion, d storage.SpanDelet
 			continue
 		}
 		n++
-		out[k] = append(out[k], leaseVersion{Version: storage.Version{Mod: d.At, Tombstone: true}})
+		out[k] = append(out[k], leaseVersion{Mod: d.At, Tombstone: true})
 	}
 }
 

@@ -26,8 +26,7 @@ func (c *Client) ChangeRange(
 ) (*pontoonpb.ChangeReply, error) {
 	reply := &pontoonpb.ChangeReply{}
 	err := c.Step(ctx, key, request.For(req).Call, req, reply, false)
-	var wrong *ids.WrongRangeError
-	if errors.As(err, &wrong) { // the error has brought the current descriptor
+	if wrong, ok := errors.AsType[*ids.WrongRangeError](err); ok { // the error has brought the current descriptor
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"pontoon: range %d has changed: check it and retry", wrong.Range)
 	}

@@ -83,7 +83,7 @@ func (c *Client) View(ctx context.Context, op proto.Message, spans []ids.Span, f
 func (c *Client) atOneRevision(
 	ctx context.Context, op proto.Message, spans []ids.Span, t *timing, fn func(*roTxn) error,
 ) error {
-	x := &roTxn{reader: reader{client: c, class: budget.Writes, t: *t}, op: op, spans: spans}
+	x := &roTxn{client: c, class: budget.Writes, t: *t, op: op, spans: spans}
 	x.ctx = deadlineContext{Context: ctx, at: t.start.Add(c.timeout)}
 	defer x.ctx.release()
 	err := x.untilDone(func(attempt int) (_ *Route, _ ids.NodeID, err error) {

@@ -24,7 +24,7 @@ func (c *Client) Steps(ctx context.Context, r multicall.Round) {
 	results := make(chan result, r.N)
 	calls := map[ids.NodeID][]multicall.Call{}
 	for i := range r.N {
-		s := &step{target: target{client: c}, kind: r.Kind, mayRepeat: r.Idempotent}
+		s := &step{client: c, kind: r.Kind, mayRepeat: r.Idempotent}
 		if s.key, s.req, s.reply = r.Step(i); s.req == nil {
 			continue
 		}

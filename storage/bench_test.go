@@ -141,7 +141,7 @@ func BenchmarkEntry(b *testing.B) {
 			value := make([]byte, 256)
 			index := uint64(10)
 			var key []byte
-			hs := &raftpb.HardState{Term: ptr(uint64(5)), Vote: ptr(uint64(1)), Commit: ptr(uint64(10))}
+			hs := &raftpb.HardState{Term: new(uint64(5)), Vote: new(uint64(1)), Commit: new(uint64(10))}
 			b.ReportAllocs()
 			b.SetBytes(20 * 256)
 			for b.Loop() {
@@ -154,7 +154,7 @@ func BenchmarkEntry(b *testing.B) {
 				data := w.Bytes()
 				bt := e.NewBatch()
 				*hs.Commit = index - 1
-				bt.Append(3, []*raftpb.Entry{{Term: ptr(uint64(5)), Index: &index, Data: data}}, index-1)
+				bt.Append(3, []*raftpb.Entry{{Term: new(uint64(5)), Index: &index, Data: data}}, index-1)
 				bt.SetHardState(3, hs)
 				if err := bt.Commit(sync); err != nil {
 					b.Fatal(err)
@@ -180,7 +180,8 @@ func BenchmarkEntry(b *testing.B) {
 	}
 }
 
-func ptr[T any](v T) *T { return &v }
+//go:fix inline
+func ptr[T any](v T) *T { return new(v) }
 
 // BenchmarkChecksumUpdate measures what the checksum file adds to each sync of the WAL.
 func BenchmarkChecksumUpdate(b *testing.B) {

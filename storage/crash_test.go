@@ -58,7 +58,7 @@ func (m *crashModel) String() string {
 		mr := m.ranges[r]
 		s := mr.state
 		s.HardState = proto.CloneOf(s.HardState)
-		s.HardState.Commit = proto.Uint64(max(s.HardState.GetCommit(), s.Applied.Index))
+		s.HardState.Commit = new(max(s.HardState.GetCommit(), s.Applied.Index))
 		fmt.Fprintln(&b, describe(s))
 		for i := s.Truncated.Index + 1; i <= s.Last; i++ {
 			fmt.Fprintf(&b, "  %d %d %s\n", r, i, mr.log[i])
@@ -335,8 +335,8 @@ func (c *crashRun) append(mr *modelRange) {
 	}
 	last := first + uint64(len(ents)) - 1
 	hs := &raftpb.HardState{
-		Term: proto.Uint64(term), Vote: proto.Uint64(1),
-		Commit: proto.Uint64(max(commit, first-1+c.rnd.Uint64N(uint64(len(ents))+1))),
+		Term: new(term), Vote: proto.Uint64(1),
+		Commit: new(max(commit, first-1+c.rnd.Uint64N(uint64(len(ents))+1))),
 	}
 	c.step("append", true, func() {
 		for i := first; i <= prevLast; i++ {
@@ -470,7 +470,7 @@ func (c *crashRun) importRange() {
 	c.rev++
 	s.Applied = Applied{Index: 10 + c.rnd.Uint64N(50), Term: 6, MaxRevision: c.rev}
 	s.Truncated = EntryID{Index: s.Applied.Index, Term: s.Applied.Term}
-	s.Last, s.HardState = s.Applied.Index, &raftpb.HardState{Term: proto.Uint64(6), Commit: proto.Uint64(s.Applied.Index)}
+	s.Last, s.HardState = s.Applied.Index, &raftpb.HardState{Term: proto.Uint64(6), Commit: new(s.Applied.Index)}
 	fresh := mvccModel{}
 	commit(c.t, src, false, func(b *Batch) { b.CreateRange(s) })
 	for range 1 + c.rnd.IntN(5) {

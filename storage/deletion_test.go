@@ -129,7 +129,7 @@ func TestDeletionReserve(t *testing.T) {
 		const capacity = 100 << 20
 		var disk uint64 = capacity / 2
 		cfg := Config{Dir: "data", FS: vfs.NewMem(), DiskFree: func() (uint64, uint64, error) { return disk, capacity, nil }}
-		w := &shapedWriter{dataShape: dataShape{randomBytes: 500}, t: t, e: must(Open(cfg)), rnd: newRand(t)}
+		w := &shapedWriter{randomBytes: 500, t: t, e: must(Open(cfg)), rnd: newRand(t)}
 		defer func() { check(t, w.e.Close()) }()
 		for w.keys < 2000 {
 			w.write()
@@ -170,7 +170,7 @@ func TestDeletionReserve(t *testing.T) {
 func TestCostOfDeletionAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := Config{Dir: "data", FS: vfs.NewMem(), KeepGarbage: true}
-		w := &shapedWriter{dataShape: dataShape{randomBytes: 500}, t: t, e: must(Open(cfg)), rnd: newRand(t)}
+		w := &shapedWriter{randomBytes: 500, t: t, e: must(Open(cfg)), rnd: newRand(t)}
 		for w.keys < 2000 {
 			w.write()
 		}

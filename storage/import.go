@@ -387,9 +387,9 @@ func (i *Import) writeState(s RangeState, gone []RangeState) error {
 // writeNewState writes the state of one range in key order.
 func (i *Import) writeNewState(s *RangeState, set func(k, value []byte) error) error {
 	hs := &raftpb.HardState{
-		Term:   proto.Uint64(max(s.HardState.GetTerm(), s.Applied.Term)),
-		Vote:   proto.Uint64(s.HardState.GetVote()),
-		Commit: proto.Uint64(s.Applied.Index),
+		Term:   new(max(s.HardState.GetTerm(), s.Applied.Term)),
+		Vote:   new(s.HardState.GetVote()),
+		Commit: new(s.Applied.Index),
 	}
 	truncated := binary.AppendUvarint(binary.AppendUvarint(nil, s.Applied.Term), s.Applied.Index)
 	descriptor, err := proto.Marshal(wire.DescriptorToProto(s.Descriptor))

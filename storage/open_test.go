@@ -143,9 +143,8 @@ func TestCorruptBlock(t *testing.T) {
 	defer e.Close()
 	v := e.View()
 	defer v.Close()
-	var damaged *CorruptError
 	_, err := v.Count(ids.UserSpace, 9)
-	if !errors.As(err, &damaged) {
+	if _, ok := errors.AsType[*CorruptError](err); !ok {
 		t.Errorf("count over a spoiled block: %v", err)
 	}
 	if fatal.Load() != 1 || e.Err() == nil {
@@ -226,8 +225,7 @@ func TestForeignFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := Open(testConfig(fs))
-	var damaged *CorruptError
-	if !errors.As(err, &damaged) {
+	if _, ok := errors.AsType[*CorruptError](err); !ok {
 		t.Error(err)
 	}
 	if _, err := fs.Stat("data/000007.sst"); err != nil {

@@ -493,7 +493,7 @@ func TestSizeInUse(t *testing.T) {
 func TestStepReachesTombstonesInGap(t *testing.T) {
 	key := func(i int) []byte { return appendVersionKey(nil, benchKey(nil, i), 1) }
 	table := func(level, first, last int) tableSummary {
-		return tableSummary{level: level, first: key(first), last: key(last), liveSizes: liveSizes{fileBytes: 1000}}
+		return tableSummary{level: level, first: key(first), last: key(last), fileBytes: 1000}
 	}
 	s := new(survey)
 	s.divide([]tableSummary{table(6, 0, 10), table(6, 50, 60), table(5, 20, 55), table(4, 30, 52)})

@@ -268,7 +268,7 @@ func TestCollectionWaitsOnFullDisk(t *testing.T) {
 	for name, full := range map[string]bool{"full": true, "with room": false} {
 		t.Run(name, func(t *testing.T) {
 			withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
-				w := &shapedWriter{dataShape: dataShape{randomBytes: 500}, t: t, e: s.e, rnd: s.rnd}
+				w := &shapedWriter{randomBytes: 500, t: t, e: s.e, rnd: s.rnd}
 				for s.usedBytes() < tightStoreBytes/8 {
 					w.write()
 				}

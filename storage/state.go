@@ -116,7 +116,7 @@ func (e *Engine) readState(it iterator, r ids.RangeID) (s RangeState, ok bool, e
 		return s, false, e.corrupt("range %d: %w", r, err)
 	}
 	if s.HardState.GetCommit() < s.Applied.Index {
-		s.HardState.Commit = proto.Uint64(s.Applied.Index)
+		s.HardState.Commit = new(s.Applied.Index)
 	}
 	return s, true, nil
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // TestRaftState runs the scripts of testdata/raft. They write a replica's Raft state, read the log, and show
@@ -139,7 +138,7 @@ func runBatch(e *Engine, script string) error {
 			b.Append(r, ents, a.uint("last"))
 		case "hardstate":
 			b.SetHardState(r, &raftpb.HardState{
-				Term: proto.Uint64(a.uint("term")), Vote: proto.Uint64(a.uint("vote")), Commit: proto.Uint64(a.uint("commit")),
+				Term: new(a.uint("term")), Vote: new(a.uint("vote")), Commit: new(a.uint("commit")),
 			})
 		case "apply":
 			b.SetApplied(r, Applied{Index: a.uint("index"), Term: a.uint("term")})

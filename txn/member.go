@@ -38,7 +38,7 @@ type turn struct {
 	timing *timing // the timings of the batch that executed the member
 }
 
-func failedTurn(err error) turn { return turn{attemptResult: attemptResult{err: err}} }
+func failedTurn(err error) turn { return turn{err: err} }
 
 // takeTurn returns once a batch has executed the transaction, or it has to run alone.
 func (t *transaction) takeTurn(ctx, prepare context.Context) turn {

@@ -31,8 +31,7 @@ func (s *Service) resolve(ctx context.Context, r resolution) error {
 	defer cancel()
 	for n := uint32(0); ; n++ {
 		err := s.resolveOnce(ctx, r)
-		var wrong *ids.WrongRangeError
-		if errors.As(err, &wrong) {
+		if _, ok := errors.AsType[*ids.WrongRangeError](err); ok {
 			err = s.resolveInParts(ctx, r)
 		}
 		if err == nil {

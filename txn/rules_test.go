@@ -26,8 +26,7 @@ func TestUnknownIsNotAborted(t *testing.T) {
 			logged := &pb.DeleteRangeRequest{Key: []byte("c"), RangeEnd: []byte("d")} // the anchor's locks are otherwise volatile
 			txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: logged}})
 			_, err := w.nodes[1].svc.Execute(t.Context(), txn, eval.TxnSpans(txn))
-			var ambiguous *ids.AmbiguousError
-			if !errors.As(err, &ambiguous) {
+			if _, ok := errors.AsType[*ids.AmbiguousError](err); !ok {
 				t.Errorf("error %v", err)
 			}
 			if err := w.nodes[1].svc.Close(); err != nil {

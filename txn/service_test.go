@@ -160,8 +160,7 @@ func TestStuckCoordinator(t *testing.T) {
 		go func() {
 			defer close(stuck)
 			_, err := execute(t.Context(), w, 1, putBoth("1"))
-			var unavailable *ids.UnavailableError
-			if !errors.As(err, &unavailable) {
+			if _, ok := errors.AsType[*ids.UnavailableError](err); !ok {
 				t.Errorf("the stuck one: %v", err)
 			}
 		}()

@@ -7,7 +7,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 )
 
 // These tests check that a resolved revision is used only for the keys that it was claimed for.
@@ -68,7 +67,7 @@ func TestNodeClaimOfPartOfRange(t *testing.T) {
 
 func TestWatchersMoveToNewestGeneration(t *testing.T) {
 	m := halves(t, generationThree{}, rangeAt(1, "a", "zz"), rangeAt(3, "a", "zz"))
-	if descs := m.rangesLocked(&watcher{Watcher: stream.Watcher{Key: m.key.start, End: m.key.end}}); len(descs) != 1 || descs[0].Generation != 3 {
+	if descs := m.rangesLocked(&watcher{Key: m.key.start, End: m.key.end}); len(descs) != 1 || descs[0].Generation != 3 {
 		t.Errorf("the watcher moves to %v, want generation 3", descs)
 	}
 }

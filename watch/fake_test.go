@@ -778,8 +778,8 @@ func (c *fakeCluster) Previous(ctx context.Context, d *ids.Descriptor, key []byt
 		return nil, &CompactedError{Floor: r.gone}
 	}
 	vs := c.versions[string(key)]
-	for j := len(vs) - 1; j >= 0; j-- {
-		if ev := vs[j].ev; ev.Rev < rev {
+	for _, v := range slices.Backward(vs) {
+		if ev := v.ev; ev.Rev < rev {
 			if ev.Tombstone {
 				return nil, nil
 			}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
-	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 )
 
 func TestInvariants(t *testing.T) {
@@ -35,7 +34,7 @@ func TestInvariants(t *testing.T) {
 		{"regressed", func(s *state) { s.heading.Store(11) }},
 		{"<nil>", func(s *state) { s.mu.spillTo = 11 }},
 		{"spilled", func(s *state) { s.mu.spillTo = 10 }},
-		{"spilled", func(s *state) { s.mu.spillTo = 11; s.mu.set.add(&watcher{Watcher: stream.Watcher{Key: "k"}}) }},
+		{"spilled", func(s *state) { s.mu.spillTo = 11; s.mu.set.add(&watcher{Key: "k"}) }},
 		{"unreleased event", func(s *state) { s.mu.waiting.add(&Event{Rev: 10}) }},
 		{"unreleased event", func(s *state) { s.before = 10; s.mu.waiting.add(&Event{Rev: 10}) }},
 		{"passed range 3", func(s *state) { s.mu.inputs[0].v = 9 }},

@@ -8,7 +8,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 )
 
 // TestWatcherSet compares the set with a plain list.
@@ -27,7 +26,7 @@ func TestWatcherSet(t *testing.T) {
 			}
 			list = slices.Delete(list, j, j+1)
 		} else {
-			w := &watcher{Watcher: stream.Watcher{Start: ids.Revision(i), Key: key()}}
+			w := &watcher{Start: ids.Revision(i), Key: key()}
 			if rng.IntN(2) == 0 {
 				if w.End = key(); w.End <= w.Key {
 					w.End = w.Key + "z"

@@ -216,7 +216,7 @@ func CorruptAlarms(settings map[string][]byte) (alarms []*pb.AlarmMember) {
 		if !strings.HasPrefix(name, corruptPrefix) || len(value) == 0 {
 			continue
 		}
-		for _, hex := range strings.Split(string(value), ",") {
+		for hex := range strings.SplitSeq(string(value), ",") {
 			if node, err := strconv.ParseUint(hex, 16, 64); err == nil && !seen[node] {
 				seen[node] = true
 				alarms = append(alarms, &pb.AlarmMember{MemberID: node, Alarm: pb.AlarmType_CORRUPT})

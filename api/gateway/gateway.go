@@ -81,8 +81,8 @@ func IsGRPC(r *http.Request) bool {
 
 func newJSONMux() *gw.ServeMux {
 	json := &gw.JSONPb{
-		MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
-		UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
+		UseProtoNames:  true,
+		DiscardUnknown: true,
 	}
 	return gw.NewServeMux(gw.WithErrorHandler(jsonError), gw.WithMarshalerOption(gw.MIMEWildcard,
 		&gw.HTTPBodyMarshaler{Marshaler: boundedJSON{json, jsonBytesMax}}))

@@ -47,8 +47,8 @@ func (d decrypted) Clone() credentials.TransportCredentials { return d }
 // TLSInfo returns what gRPC has to know about a connection with TLS.
 func TLSInfo(c *tlsserve.Conn) credentials.TLSInfo {
 	return credentials.TLSInfo{
-		State:          c.ConnectionState(),
-		CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
+		State:         c.ConnectionState(),
+		SecurityLevel: credentials.PrivacyAndIntegrity,
 	}
 }
 

@@ -166,10 +166,9 @@ func checkCreate(r *pontoonpb.TenantCreateRequest, password string) (quotas map[
 	}
 	l, quotas := r.GetLimits(), map[string][]byte{}
 	for _, q := range []quota.Quota{
-		{Prefix: string(r.Prefix), Limits: quota.Limits{
-			Bytes: l.GetBytes(), Keys: l.GetKeys(), Writes: l.GetWrites(), Reads: l.GetReads(), Watchers: l.GetWatchers(),
-		}},
-		{User: r.Name, Limits: quota.Limits{Connections: l.GetConnections(), Leases: l.GetLeases()}},
+		{Prefix: string(r.Prefix),
+			Bytes: l.GetBytes(), Keys: l.GetKeys(), Writes: l.GetWrites(), Reads: l.GetReads(), Watchers: l.GetWatchers()},
+		{User: r.Name, Connections: l.GetConnections(), Leases: l.GetLeases()},
 	} {
 		if q.Limits == (quota.Limits{}) {
 			continue

@@ -28,10 +28,10 @@ func (p afterDeletion) PutQuota(_ context.Context, t *pontoonpb.AuthTenant, _ st
 func TestRepeatedCreateAfterDeletion(t *testing.T) {
 	blue := &pontoonpb.AuthTenant{Name: "blue", Prefix: []byte("/blue/"), Created: 5}
 	s := New(Deps{
-		Node: tenancy.Node{Placement: afterDeletion{deleted: blue}}, Timeout: time.Minute,
+		Placement: afterDeletion{deleted: blue}, Timeout: time.Minute,
 		ClusterError: func(_ context.Context, err error) error { return err },
 	})
-	q := quota.Quota{Prefix: "/blue/", Limits: quota.Limits{Keys: 1}}
+	q := quota.Quota{Prefix: "/blue/", Keys: 1}
 	err := s.addLimits(t.Context(), &pontoonpb.TenantCreateRequest{Name: blue.Name, Prefix: blue.Prefix}, nil,
 		map[string][]byte{q.Setting(): q.Value()}, map[string][]byte{}, &pontoonpb.TenantCreateResponse{Tenant: blue})
 	if !errors.Is(err, tenancy.ErrGone) {

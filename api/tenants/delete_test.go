@@ -20,7 +20,7 @@ import (
 // TestQuotaOfFormerMember: a successor's user gets the tenant's name, so that name's quota goes unless a user still has it.
 func TestQuotaOfFormerMember(t *testing.T) {
 	blue := &pontoonpb.AuthTenant{Name: "blue", Prefix: []byte("/blue/")}
-	q := quota.Quota{User: "blue", Limits: quota.Limits{Leases: 1}}
+	q := quota.Quota{User: "blue", Leases: 1}
 	for user, want := range map[string]bool{"other": true, "blue": false} {
 		c := (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{Users: []*pontoonpb.AuthUser{{Name: user}}, Tenants: []*pontoonpb.AuthTenant{blue}})
 		if _, removed := removalsOf(c, blue, map[string][]byte{q.Setting(): q.Value()})[q.Setting()]; removed != want {
@@ -47,10 +47,10 @@ func TestQuotaOfLateMember(t *testing.T) {
 	read := &pontoonpb.AuthTenant{Name: "blue", Prefix: []byte("/blue/"), Created: 5}
 	closed := proto.CloneOf(read)
 	closed.Members, closed.Deleting = []string{"bob"}, true
-	q := quota.Quota{User: "bob", Limits: quota.Limits{Leases: 1}}
+	q := quota.Quota{User: "bob", Leases: 1}
 	var removals map[string][]byte
 	s := New(Deps{
-		Node: tenancy.Node{Placement: withSettings{settings: map[string][]byte{q.Setting(): q.Value()}}}, Timeout: time.Minute,
+		Placement: withSettings{settings: map[string][]byte{q.Setting(): q.Value()}}, Timeout: time.Minute,
 		Users: func(context.Context) (*auth.Copy, error) {
 			return (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{Tenants: []*pontoonpb.AuthTenant{closed}}), nil
 		},
@@ -67,7 +67,7 @@ func TestQuotaOfLateMember(t *testing.T) {
 
 func TestQuotaOfRetiredMember(t *testing.T) {
 	blue := &pontoonpb.AuthTenant{Name: "blue", Prefix: []byte("/blue/")}
-	q := quota.Quota{User: "ops", Limits: quota.Limits{Leases: 1}}
+	q := quota.Quota{User: "ops", Leases: 1}
 	for prefix, want := range map[string]bool{"/blue/": true, "/green/": false} {
 		c := (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{Retired: []*pontoonpb.AuthRetired{tenancy.RetireName("ops", []byte(prefix))}})
 		if _, removed := removalsOf(c, blue, map[string][]byte{q.Setting(): q.Value()})[q.Setting()]; removed != want {
@@ -84,7 +84,7 @@ func TestRulesOfDeletedTenant(t *testing.T) {
 	for retires, want := range map[error][]string{nil: nil, status.Error(codes.FailedPrecondition, "upgrade"): {own}} {
 		var removed []string
 		s := New(Deps{
-			Node: tenancy.Node{Placement: withSettings{settings: stored, retires: retires}}, Timeout: time.Minute,
+			Placement: withSettings{settings: stored, retires: retires}, Timeout: time.Minute,
 			ClusterError: func(_ context.Context, err error) error { return err },
 			Users: func(context.Context) (*auth.Copy, error) {
 				return (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{Tenants: []*pontoonpb.AuthTenant{blue}}), nil

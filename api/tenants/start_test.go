@@ -60,7 +60,7 @@ func TestOnlyUserReturns(t *testing.T) {
 		must("UserDelete", &pb.AuthUserDeleteRequest{Name: "acme"})
 
 		s := New(Deps{
-			Node: tenancy.Node{Placement: atRevision{revision: now}}, Timeout: time.Minute, KV: withKeys{keys: keys}, Change: change,
+			Placement: atRevision{revision: now}, Timeout: time.Minute, KV: withKeys{keys: keys}, Change: change,
 			Users: func(context.Context) (*auth.Copy, error) { return (*auth.Copy)(nil).With(state.Since(0, false)), nil },
 		})
 		err := s.AddUser(t.Context(), &pb.AuthUserAddRequest{Name: "acme", Options: noPassword})

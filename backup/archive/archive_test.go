@@ -84,10 +84,9 @@ func (w *witness) PutSetting(_ context.Context, name string, value []byte) error
 
 func (w *world) put(key, value string, lease int64) {
 	w.at++
-	w.all = append(w.all, &version{Event: kvevent.Event{
+	w.all = append(w.all, &version{
 		Key: ids.UserKey([]byte(key)), Value: []byte(value),
-		Rev: w.at, Create: w.at, Version: 1, Lease: lease,
-	}})
+		Rev: w.at, Create: w.at, Version: 1, Lease: lease})
 }
 
 func save(t *testing.T, a *Archive, o Options) *Manifest {

@@ -55,7 +55,7 @@ func numbered(i int) []byte { return ids.UserKey(fmt.Appendf(nil, "k%06d", i)) }
 
 func (c *leasing) put(i, size int, lease int64) {
 	c.at++
-	v := &version{Event: kvevent.Event{Key: numbered(i), Rev: c.at, Create: c.at, Version: 1, Lease: lease}}
+	v := &version{Key: numbered(i), Rev: c.at, Create: c.at, Version: 1, Lease: lease}
 	if old := c.live[string(v.Key)]; old != nil {
 		v.Create, v.Version = old.Create, old.Version+1
 	}
@@ -69,7 +69,7 @@ func (c *leasing) put(i, size int, lease int64) {
 func (c *leasing) delete(key []byte, op int) {
 	if old := c.live[string(key)]; old != nil {
 		old.Replaced = old.Rev == c.at
-		c.all = append(c.all, &version{Event: kvevent.Event{Key: key, Rev: c.at, Op: uint32(op + 1), Tombstone: true}})
+		c.all = append(c.all, &version{Key: key, Rev: c.at, Op: uint32(op + 1), Tombstone: true})
 		delete(c.live, string(key))
 	}
 }

@@ -119,7 +119,7 @@ func TestResumedBackupRewritesUncheckedPieces(t *testing.T) {
 		defer cancel()
 		o := c.options()
 		o.Scheduled = true
-		o.Nodes = interrupting{earlierNodes: earlierNodes{cluster: c}, cancel: cancel}
+		o.Nodes = interrupting{cluster: c, cancel: cancel}
 		if _, err := a.Run(ctx, o); !errors.Is(err, context.Canceled) {
 			t.Fatal(err)
 		}

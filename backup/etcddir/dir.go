@@ -24,7 +24,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdwal"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/storage"
 )
 
 // Paths locate the files of a member.
@@ -289,7 +288,7 @@ func (d *Dir) Versions(_ context.Context, fn func(*restore.Version) error) error
 	}
 	var v restore.Version
 	err = db.Versions(func(r etcdfile.Revision, kv *etcdfile.KeyValue, _ []byte) error {
-		v = restore.Version{Key: kv.Key, Version: storage.Version{Mod: r.Main, Op: r.Sub, Tombstone: r.Tombstone}}
+		v = restore.Version{Key: kv.Key, Mod: r.Main, Op: r.Sub, Tombstone: r.Tombstone}
 		if !r.Tombstone {
 			v.Create, v.Version.Version, v.Lease, v.Value = kv.Create, kv.Version, kv.Lease, kv.Value
 		}

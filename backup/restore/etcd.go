@@ -139,8 +139,7 @@ func find(path string) (db, log string, err error) {
 }
 
 func reason(err error) string {
-	var p *os.PathError
-	if errors.As(err, &p) {
+	if p, ok := errors.AsType[*os.PathError](err); ok {
 		return p.Err.Error()
 	}
 	return err.Error()
@@ -150,8 +149,7 @@ func (e *Etcd) damaged(err error) error {
 	if errors.Is(err, etcdfile.ErrForeign) {
 		return &FileError{e.Path, err.Error(), etcdfile.ForeignRemedy, err}
 	}
-	var d *etcdfile.DamagedError
-	if errors.As(err, &d) {
+	if d, ok := errors.AsType[*etcdfile.DamagedError](err); ok {
 		return &FileError{e.Path, d.Problem, takeAnother, err}
 	}
 	return fmt.Errorf("%s: %w", e.Path, err)

@@ -249,7 +249,7 @@ func TestSettingForAnotherPrefixDoesNotCount(t *testing.T) {
 
 // Settings are compared byte for byte, so another encoding would stop the adoptions that a release has started.
 func TestSettingOfReleasesCounts(t *testing.T) {
-	r := Record{Spec: Spec{Prefix: "/r/", As: "/b/", Exclude: []string{"/r/e/"}}, Raised: time.Now()}
+	r := Record{Prefix: "/r/", As: "/b/", Exclude: []string{"/r/e/"}, Raised: time.Now()}
 	const want = `[{"start":"L2Iv","end":"L2IvZS8="},{"start":"L2IvZTA=","end":"L2Iw"}]`
 	if _, got := r.ClosedSetting(); string(got) != want {
 		t.Errorf("got %s, expected %s", got, want)

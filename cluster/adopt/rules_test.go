@@ -434,7 +434,7 @@ func TestVanishingLeaseIsNoConflict(t *testing.T) {
 
 func TestGenerationSkipsRevokedLeases(t *testing.T) {
 	const first = gate.HeldTTLMin + generations - gate.HeldTTLMin%generations
-	for age := int64(0); age < generations; age++ {
+	for age := range int64(generations) {
 		old := gate.Hold{HeldTTL: first + 3}
 		ttl := nextHeldTTL(first+(3+age)%generations, []gate.Hold{old})
 		for range 10 {

@@ -216,7 +216,7 @@ func (b *Bootstrapper) probePeers(
 	for _, m := range b.Plan.Nodes {
 		if m.ID != b.Identity.Node {
 			go func() {
-				r := result{unreachable: unreachable{Member: m}}
+				r := result{Member: m}
 				if r.nodes, r.err = CatalogNodes(round, net, m.ID); r.err != nil {
 					r.down, r.cause, r.permanent = b.probeAddress(ctx, m) // round may have expired
 				}
@@ -278,8 +278,7 @@ func CatalogNodes(ctx context.Context, net transport.Transport, peer ids.NodeID)
 		return nil, err
 	}
 	response, err := transport.Call(ctx, net, peer, transport.MethodPlacement, payload)
-	var elsewhere *ids.NotLeaderError
-	if errors.As(err, &elsewhere) {
+	if _, ok := errors.AsType[*ids.NotLeaderError](err); ok {
 		return nil, nil
 	}
 	if err != nil {

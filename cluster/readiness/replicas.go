@@ -3,6 +3,7 @@ package readiness
 import (
 	"context"
 	"errors"
+	"maps"
 	"sync"
 
 	"github.com/pontoon-kv/pontoon/placement/agent/reconcile"
@@ -105,9 +106,7 @@ func (r *replicas) learnGoals(ctx context.Context) {
 		}
 	}
 	commits, _ := r.askLeaders(ctx, ask) // a replica without a goal counts as behind
-	for id, index := range commits {
-		r.goals[id] = index
-	}
+	maps.Copy(r.goals, commits)
 }
 
 // anyOrphanLed reports whether the range of any orphan may have a leader, which will then send it a snapshot.

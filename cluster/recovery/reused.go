@@ -7,7 +7,6 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // DropReusedRevisions cuts off each log of a stopped node at the first entry whose revision is not above the earlier ones.
@@ -28,7 +27,7 @@ func DropReusedRevisions(e *storage.Engine) (least ids.Revision, err error) {
 		if bad != nil {
 			least = min(cmp.Or(least, rev), rev)
 			b.Append(s.Descriptor.ID, []*raftpb.Entry{{Term: bad.Term, Index: bad.Index}}, s.Last)
-			s.HardState.Commit = proto.Uint64(min(s.HardState.GetCommit(), bad.GetIndex()))
+			s.HardState.Commit = new(min(s.HardState.GetCommit(), bad.GetIndex()))
 			b.SetHardState(s.Descriptor.ID, s.HardState)
 		}
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // The lost replicas may have been ahead of the survivor, and other nodes remember the numbers that they used:
@@ -53,7 +52,7 @@ func CommitTail(e *storage.Engine, r *Replica) error {
 	}
 	b := e.NewBatch()
 	defer b.Close()
-	s.HardState.Commit = proto.Uint64(s.Last)
+	s.HardState.Commit = new(s.Last)
 	b.SetHardState(r.Desc.ID, s.HardState)
 	return b.Commit(true)
 }

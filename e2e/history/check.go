@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // Violation is an answer that no correct store can have given.
@@ -14,11 +15,12 @@ type Violation struct {
 }
 
 func (v Violation) String() string {
-	s := v.Rule + ": " + v.Text
+	var s strings.Builder
+	s.WriteString(v.Rule + ": " + v.Text)
 	for i := range v.Ops {
-		s += fmt.Sprintf("\n    %+v", v.Ops[i])
+		s.WriteString(fmt.Sprintf("\n    %+v", v.Ops[i]))
 	}
-	return s
+	return s.String()
 }
 
 // violationsMax bounds a report. Most violations after the first few follow from these.

@@ -19,7 +19,7 @@ type game struct {
 // play has five clients that campaign again and again. A client that wins proclaims something. It then
 // resigns, or sends nothing until its lease expires. An observer sees everything.
 func play(rng *rand.Rand) *game {
-	g := &game{Contest: Contest{Prefix: "seat/"}, leases: map[int64]*Lease{}}
+	g := &game{Prefix: "seat/", leases: map[int64]*Lease{}}
 	rev, lease := int64(1), int64(100)
 	var queue []*Hold
 	now := map[string]KV{}
@@ -59,7 +59,7 @@ func play(rng *rand.Rand) *game {
 			h.LetGo = 1000*rev + 200
 		}
 		rev++
-		g.events = append(g.events, Event{KV: KV{Key: h.Key, Mod: rev}, Deleted: true})
+		g.events = append(g.events, Event{Key: h.Key, Mod: rev, Deleted: true})
 		g.Holds = append(g.Holds, *h)
 		if rng.IntN(5) == 0 {
 			g.cut(&seen)

@@ -17,7 +17,7 @@ func pastOf(rng *rand.Rand, revisions int) *Timeline {
 		for _, key := range keys[:1+rng.IntN(3)] {
 			old, ok := now[key]
 			if ok && rng.IntN(3) == 0 {
-				events = append(events, Event{KV: KV{Key: key, Mod: rev}, Deleted: true})
+				events = append(events, Event{Key: key, Mod: rev, Deleted: true})
 				delete(now, key)
 				continue
 			}
@@ -208,9 +208,9 @@ func eventsOf(w *Watch) (all []*Event) {
 func TestPlantedTimelineViolations(t *testing.T) {
 	ops := []Op{op(1, 2, Put, "a", "1", 2), op(3, 4, Put, "b", "2", 3), op(5, 6, Delete, "a", "", 4), unknown(op(7, 8, Put, "b", "3", 0))}
 	put := func(key, value string, mod, create, version int64) Event {
-		return Event{KV: KV{Key: key, Value: value, Mod: mod, Create: create, Version: version}}
+		return Event{Key: key, Value: value, Mod: mod, Create: create, Version: version}
 	}
-	good := []Event{put("a", "1", 2, 2, 1), put("b", "2", 3, 3, 1), {KV: KV{Key: "a", Mod: 4}, Deleted: true}, put("b", "3", 5, 3, 2)}
+	good := []Event{put("a", "1", 2, 2, 1), put("b", "2", 3, 3, 1), {Key: "a", Mod: 4, Deleted: true}, put("b", "3", 5, 3, 2)}
 	for _, tc := range []struct {
 		name  string
 		plant func(e []Event) []Event
@@ -223,7 +223,7 @@ func TestPlantedTimelineViolations(t *testing.T) {
 		{"another key deleted", func(e []Event) []Event { e[2].Key = "b"; return e }, true},
 		{"a wrong version", func(e []Event) []Event { e[3].Version = 3; return e }, true},
 		{"a wrong create revision", func(e []Event) []Event { e[3].Create = 5; return e }, true},
-		{"a deletion of nothing", func(e []Event) []Event { return append(e, Event{KV: KV{Key: "a", Mod: 6}, Deleted: true}) }, true},
+		{"a deletion of nothing", func(e []Event) []Event { return append(e, Event{Key: "a", Mod: 6, Deleted: true}) }, true},
 	} {
 		found := CheckTimeline(NewTimeline(tc.plant(slices.Clone(good))), ops)
 		if (len(found) > 0) != tc.found {

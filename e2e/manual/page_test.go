@@ -94,7 +94,7 @@ var (
 // that TestPages skips, and commands in running text.
 func TestCommandsExist(t *testing.T) {
 	sections := map[string]string{}
-	for _, section := range strings.Split(read(t, "docs/reference/cli.md"), "\n## ") {
+	for section := range strings.SplitSeq(read(t, "docs/reference/cli.md"), "\n## ") {
 		title, body, _ := strings.Cut(section, "\n")
 		sections[strings.TrimPrefix(title, "pontoon ")] = body
 	}

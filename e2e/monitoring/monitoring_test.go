@@ -148,7 +148,7 @@ func setAdoption(t *testing.T, n *testNode, phase adopt.Phase) {
 	t.Helper()
 	c := newClient(t, n)
 	defer func() { _ = c.Close() }()
-	record, _ := json.Marshal(adopt.Record{Spec: adopt.Spec{Name: "a", From: adopt.Source{Snapshot: "a.db"}}, Phase: phase})
+	record, _ := json.Marshal(adopt.Record{Name: "a", From: adopt.Source{Snapshot: "a.db"}, Phase: phase})
 	if _, err := c.Put(t.Context(), adopt.RecordPrefix+"a", string(record)); err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ import (
 // histories.
 func TestPlantedSums(t *testing.T) {
 	put := func(key, value string, mod, create, version int64) history.Event {
-		return history.Event{KV: history.KV{Key: key, Value: value, Mod: mod, Create: create, Version: version}}
+		return history.Event{Key: key, Value: value, Mod: mod, Create: create, Version: version}
 	}
 	good := []history.Event{
 		put("account/0", "1000 #1", 2, 2, 1), put("account/1", "1000 #2", 2, 2, 1),

@@ -349,7 +349,7 @@ func TestAdopterTransactions(t *testing.T) {
 
 func TestStandbyBehindIsProblem(t *testing.T) {
 	adopting(t, func(c *Cluster, at func(int) endpoint, set func(string, []byte)) {
-		rec, _ := json.Marshal(adopt.Record{Spec: adopt.Spec{Name: "a"}, Phase: adopt.Following, CaughtUp: time.Now(), Updated: time.Now()})
+		rec, _ := json.Marshal(adopt.Record{Name: "a", Phase: adopt.Following, CaughtUp: time.Now(), Updated: time.Now()})
 		c.must(errorOf(at(4).kv().Put(c.t.Context(), &pb.PutRequest{Key: []byte(adopt.RecordPrefix + "a"), Value: rec})))
 		set(gate.ClosedSetting+"a", closedPrefix("a/"))
 		for _, want := range []bool{false, true} {

@@ -72,7 +72,7 @@ func TestIdleTrafficOfLargeSettings(t *testing.T) {
 		}
 		small, put := perSecond(), c.Node(1).Process().PutSetting
 		for i := range 200 {
-			q := quota.Quota{Prefix: fmt.Sprintf("/tenant-%d/", i), Limits: quota.Limits{Bytes: 8 << 30, Writes: 500}}
+			q := quota.Quota{Prefix: fmt.Sprintf("/tenant-%d/", i), Bytes: 8 << 30, Writes: 500}
 			c.must(put(t.Context(), q.Setting(), q.Value()))
 		}
 		c.must(put(t.Context(), "unrelated", make([]byte, 200<<10)))

@@ -209,7 +209,7 @@ func TestLeasePins(t *testing.T) {
 // remove the leases after their user.
 func TestLeaseQuota(t *testing.T) {
 	withOwners(t, func(t *testing.T, r *ownerRig) {
-		q := quota.Quota{User: "u3", Limits: quota.Limits{Leases: 6}}
+		q := quota.Quota{User: "u3", Leases: 6}
 		r.must(errorOf(r.at(0).admin().SettingPut(r.root, &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()})))
 		time.Sleep(3 * time.Second)
 		full := func(when string) {

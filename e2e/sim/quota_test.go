@@ -96,7 +96,7 @@ func TestQuotaKeys(t *testing.T) {
 			c.must(a.put(1+i%3, i))
 		}
 		c.must(c.Split(1, string(a.key(50))))
-		c.setQuota(quota.Quota{Prefix: "/a/", Limits: quota.Limits{Keys: 100}})
+		c.setQuota(quota.Quota{Prefix: "/a/", Keys: 100})
 		full := func() error {
 			for i := 1; i <= 3; i++ {
 				err := a.refuses(i, 200, a.put(i, 200))
@@ -144,7 +144,7 @@ func TestQuotaBytes(t *testing.T) {
 			Options{Seed: 1, Configure: func(_ int, cfg *node.Config) { cfg.Retention = 5 * time.Second }},
 		)
 		a, b := &tenant{c, "/a/"}, &tenant{c, "/b/"}
-		c.setQuota(quota.Quota{Prefix: "/a/", Limits: quota.Limits{Bytes: 100_000}})
+		c.setQuota(quota.Quota{Prefix: "/a/", Bytes: 100_000})
 		time.Sleep(10 * time.Second)
 		n := 0
 		for ; a.put(1, n) == nil; n++ {
@@ -180,7 +180,7 @@ func TestQuotaBesideBackups(t *testing.T) {
 		archive := backups.New(&storetest.Memory{})
 		c := New(t, Options{Seed: 1, Nodes: 4, Splits: -1, Configure: func(_ int, cfg *node.Config) { cfg.Archive = archive }})
 		a := &tenant{c, "/a/"}
-		c.setQuota(quota.Quota{Prefix: "/a/", Limits: quota.Limits{Bytes: 5000}})
+		c.setQuota(quota.Quota{Prefix: "/a/", Bytes: 5000})
 		c.must(c.set(1, job.ScheduleSetting(place, &job.Schedule{Since: time.Now(), Every: time.Hour, Full: time.Hour, HoldMax: 2 * time.Hour})))
 		c.must(c.set(1, job.RequestSetting(place, &job.Request{ID: 1})))
 		time.Sleep(15 * time.Second)
@@ -199,7 +199,7 @@ func TestQuotaBesideBackups(t *testing.T) {
 func TestQuotaReads(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Nodes: 4, Splits: -1})
-		c.setQuota(quota.Quota{Prefix: "/a/", Limits: quota.Limits{Reads: 20}})
+		c.setQuota(quota.Quota{Prefix: "/a/", Reads: 20})
 		time.Sleep(8 * time.Second)
 		rate := func(do func(i int) error) float64 {
 			began := time.Now()
@@ -234,7 +234,7 @@ func TestRateOfNewClients(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		const limit = 40
 		c := New(t, Options{Seed: 1, Nodes: 4, Splits: -1})
-		c.setQuota(quota.Quota{Prefix: "/a/", Limits: quota.Limits{Reads: limit}})
+		c.setQuota(quota.Quota{Prefix: "/a/", Reads: limit})
 		for _, nodes := range []int{1, 4} {
 			time.Sleep(8 * time.Second)
 			var served atomic.Int64

@@ -17,7 +17,7 @@ import (
 // keep their owner, and stay hidden from the outsider with the given token.
 func (r *swarmRun) ownLeases(outsider string) {
 	owner, granted := leaseowner.Owner{User: "owner", Namespace: "owned/"}, map[int64]bool{}
-	q, limited := quota.Quota{User: owner.User, Limits: quota.Limits{Leases: 3}}, false
+	q, limited := quota.Quota{User: owner.User, Leases: 3}, false
 	calls := append(leaseCalls("t/"), leaseCall{"LeaseRevoke", func(ctx context.Context, e endpoint, id int64) error {
 		return errorOf(e.lease().LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id}))
 	}})

@@ -325,11 +325,11 @@ func TestLedgerFindsViolations(t *testing.T) {
 	const put, get, getAfterExpiry = 0, 1, 2
 	second := func(s int64) time.Time { return time.Unix(s, 0) }
 	store := func(a archive, kv history.KV) {
-		a[archiveKey{key: kv.Key, rev: kv.Mod}] = archived{Event: history.Event{KV: kv}}
+		a[archiveKey{key: kv.Key, rev: kv.Mod}] = archived{KV: kv}
 	}
 	entry := func(at, revision int64, req, resp any) *ledgerEntry {
 		e := &ledgerEntry{
-			interval: interval{began: second(at), ended: second(at + 1)}, revision: revision,
+			began: second(at), ended: second(at + 1), revision: revision,
 			req:  &pb.TxnRequest{Success: []*pb.RequestOp{asRequestOp(req)}},
 			resp: &pb.TxnResponse{Succeeded: true, Responses: []*pb.ResponseOp{asResponseOp(resp)}},
 		}

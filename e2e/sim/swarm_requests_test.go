@@ -55,7 +55,7 @@ func (r *swarmRun) send(ctx context.Context, n *Node, request any) *ledgerEntry 
 
 func (r *swarmRun) beginRequest(n *Node, request any) *ledgerEntry {
 	e := &ledgerEntry{
-		interval: interval{began: time.Now(), seen: r.w.seen()}, node: n.index, compacted: r.w.compactDone.Load(),
+		began: time.Now(), seen: r.w.seen(), node: n.index, compacted: r.w.compactDone.Load(),
 		req: &pb.TxnRequest{Success: []*pb.RequestOp{asRequestOp(request)}}, restarts: n.points.deaths.Load(),
 	}
 	r.ledger.locked(func() { r.ledger.begun = append(r.ledger.begun, e) })

@@ -93,7 +93,7 @@ func (r *swarmRun) recycleTenant() {
 
 // limitTenant sets a quota for a tenant that was seen earlier. That must fail if the current record shows its deletion.
 func (r *swarmRun) limitTenant(ctx context.Context, n *Node, seen, current *pontoonpb.AuthTenant) {
-	q := quota.Quota{User: seen.Name, Limits: quota.Limits{Leases: 1000}}
+	q := quota.Quota{User: seen.Name, Leases: 1000}
 	_, err := r.at(n).admin().SettingPut(ctx, &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value(), Tenant: seen})
 	if err == nil && (current.Deleting || current.Created != seen.Created) {
 		r.errorf("node %d stores a quota for the deleted tenant %d", n.index, seen.Created)

@@ -198,14 +198,15 @@ func (v Verdict) String() string {
 	}
 	slices.Sort(errs)
 	sort.SliceStable(errs, func(i, j int) bool { return v.Errors[errs[i]] > v.Errors[errs[j]] })
-	s := fmt.Sprintf("%d operations, %d acknowledged mutations, last revision %d, recovered after %v, longest gap %v",
-		v.Ops, v.Acked, v.Revision, v.Recovery, v.Longest)
+	var s strings.Builder
+	s.WriteString(fmt.Sprintf("%d operations, %d acknowledged mutations, last revision %d, recovered after %v, longest gap %v",
+		v.Ops, v.Acked, v.Revision, v.Recovery, v.Longest))
 	for i, e := range errs {
 		if i == 8 {
-			s += fmt.Sprintf("\n    and %d kinds of error more", len(errs)-i)
+			s.WriteString(fmt.Sprintf("\n    and %d kinds of error more", len(errs)-i))
 			break
 		}
-		s += fmt.Sprintf("\n    %5d × %s", v.Errors[e], strings.ReplaceAll(e, "\n", " "))
+		s.WriteString(fmt.Sprintf("\n    %5d × %s", v.Errors[e], strings.ReplaceAll(e, "\n", " ")))
 	}
-	return s
+	return s.String()
 }

@@ -437,7 +437,7 @@ func (u *watchUser) give(id int64, w *watcher, h history.WatchResponse) {
 	case history.Compacted:
 		w.over = true
 		u.drop(id)
-		heir := &watcher{Watch: history.Watch{Span: w.Span, NoPut: w.NoPut, NoDelete: w.NoDelete, PrevKV: w.PrevKV}}
+		heir := &watcher{Span: w.Span, NoPut: w.NoPut, NoDelete: w.NoDelete, PrevKV: w.PrevKV}
 		heir.fragment, heir.notify, heir.start = w.fragment, w.notify, h.Compact
 		u.all = append(u.all, heir)
 		u.open(heir)

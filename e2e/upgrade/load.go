@@ -336,9 +336,10 @@ func (l *load) check() []string {
 func (l *load) summary() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := fmt.Sprintf("requests %v, the slowest took %v", l.mu.done, l.mu.slowest.Round(time.Millisecond))
+	var s strings.Builder
+	s.WriteString(fmt.Sprintf("requests %v, the slowest took %v", l.mu.done, l.mu.slowest.Round(time.Millisecond)))
 	for _, text := range slices.Sorted(maps.Keys(l.mu.repeated)) {
-		s += fmt.Sprintf("\n%6d × sent again: %s", l.mu.repeated[text], text)
+		s.WriteString(fmt.Sprintf("\n%6d × sent again: %s", l.mu.repeated[text], text))
 	}
-	return s
+	return s.String()
 }

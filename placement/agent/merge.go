@@ -87,7 +87,7 @@ func (a *Agent) mergeAt(ctx context.Context, at []byte, s *balancer.Step) (*ids.
 	within, cancel = context.WithTimeout(ctx, mergeTimeout) // the probe must not use up the time of the merge
 	defer cancel()
 	m := merge{
-		Merge: ids.Merge{Left: left.ID, Generation: left.Generation}, boundary: right.Span.Start,
+		Left: left.ID, Generation: left.Generation, boundary: right.Span.Start,
 		right: right.ID, frozen: right.Generation + 1,
 	}
 	reply, err := a.client.ChangeRange(within, m.boundary, &pontoonpb.FreezeRequest{

@@ -162,7 +162,7 @@ func (f *farm) round() bool {
 // the number of plans until the first pause.
 func (f *farm) settle() (plans int) {
 	f.Helper()
-	for pauses := 0; pauses < 10; pauses++ {
+	for pauses := range 10 {
 		rounds := 0
 		for ; f.round(); rounds++ {
 			if rounds > 2000 {

@@ -28,7 +28,7 @@ func nodeName(id ids.NodeID) string { return string(rune('a' + id - 10)) }
 
 func parseNodes(t *testing.T, text string) (nodes []Node) {
 	t.Helper()
-	for _, word := range strings.Fields(text) {
+	for word := range strings.FieldsSeq(text) {
 		word, wrong, _ := strings.Cut(word, ":")
 		name, zone, _ := strings.Cut(word, "/")
 		n := Node{ID: nodeID(name), Name: name, Live: true, CapacityBytes: 100 << 30, FreeBytes: 90 << 30}
@@ -71,7 +71,7 @@ func parseRanges(text string) (ranges []Range) {
 			d.Span.End = ids.UserSpace.End
 		}
 		r := Range{Desc: d, Bytes: 32 << 20}
-		for _, word := range strings.Fields(text) {
+		for word := range strings.FieldsSeq(text) {
 			n := nodeID(word)
 			learner := strings.ContainsAny(word, "+-")
 			d.Replicas = append(d.Replicas, ids.ReplicaDesc{Node: n, Replica: ids.ReplicaID(len(d.Replicas) + 1), Learner: learner})

@@ -128,7 +128,7 @@ func TestVacantNodeBecomesVoter(t *testing.T) {
 // The reserved node is the coolest and has the fewest leaders, but gets none of the busy ones.
 func TestReservedNodeStaysFree(t *testing.T) {
 	var ranges []string
-	for _, leader := range strings.Fields("b c d e f g h i") {
+	for leader := range strings.FieldsSeq("b c d e f g h i") {
 		other := map[bool]string{true: "c", false: "b"}[leader == "b"]
 		ranges = append(ranges, slices.Repeat([]string{"a " + leader + "* " + other}, 4)...)
 	}

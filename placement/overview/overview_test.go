@@ -81,7 +81,7 @@ func parseState(t testing.TB, text string) *State {
 		Leaderless: map[ids.RangeID]time.Duration{}, Behind: map[ids.RangeID]time.Duration{},
 		Settings: map[string][]byte{}, Plan: &balancer.Plan{}, Broken: map[ids.NodeID][]*pontoonpb.LinkReport{},
 	}
-	for _, line := range strings.Split(text, "\n") {
+	for line := range strings.SplitSeq(text, "\n") {
 		words := strings.Fields(line)
 		switch words[0] {
 		case "single":

@@ -35,7 +35,7 @@ func (s *State) corruptReplicas() (out []corruptRange) {
 			continue
 		}
 		c := corruptRange{rangeID: id}
-		for _, hex := range strings.Split(string(value), ",") {
+		for hex := range strings.SplitSeq(string(value), ",") {
 			if n, err := strconv.ParseUint(hex, 16, 64); err == nil && n != 0 {
 				c.odd = append(c.odd, ids.NodeID(n))
 			}

@@ -64,7 +64,7 @@ func TestAllows(t *testing.T) {
 		"zone=c disk=ssd": false, "zone=a": false, "zone=a disk=ssd role=events": false, "": false,
 	} {
 		node := map[string]string{}
-		for _, l := range strings.Fields(labels) {
+		for l := range strings.FieldsSeq(labels) {
 			name, value, _ := strings.Cut(l, "=")
 			node[name] = value
 		}

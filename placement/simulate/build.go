@@ -220,10 +220,5 @@ func (d *dealer) deal(n int) []ids.NodeID {
 }
 
 func contains(hand []ids.NodeID, n ids.NodeID) bool {
-	for _, h := range hand {
-		if h == n {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(hand, n)
 }

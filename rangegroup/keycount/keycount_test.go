@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sort"
 	"testing"
 
@@ -109,8 +110,8 @@ func (m *model) Keys(span ids.Span, at ids.Revision, fn func(key []byte) bool) e
 // Versions implements View.
 func (m *model) Versions(span ids.Span, from, to ids.Revision, fn func([]byte, *storage.Version) bool) error {
 	for i := m.from(span.Start); i < m.from(span.End); i++ {
-		for j := len(m.versions[i]) - 1; j >= 0; j-- {
-			v := m.versions[i][j]
+		for _, v := range slices.Backward(m.versions[i]) {
+
 			if v.Mod <= from || v.Mod > to {
 				continue
 			}

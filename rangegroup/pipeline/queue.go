@@ -22,7 +22,7 @@ var _ leasestate.Queue = (*queue)(nil)
 // waitable returns the proposal in the form that can wait for locks and leases. Most puts never need it.
 func (p *Proposal) waitable() *participant.Request {
 	if p.request == nil {
-		p.request = &participant.Request{Request: leasestate.Request{Op: p.Op, Arrived: p.Arrived, Handle: p}}
+		p.request = &participant.Request{Op: p.Op, Arrived: p.Arrived, Handle: p}
 	}
 	return p.request
 }

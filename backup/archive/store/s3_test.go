@@ -200,7 +200,7 @@ func TestCredentials(t *testing.T) {
 				}
 			}
 			t.Setenv("HOME", t.TempDir())
-			for _, v := range strings.Fields(tc.env) {
+			for v := range strings.FieldsSeq(tc.env) {
 				name, value, _ := strings.Cut(v, "=")
 				t.Setenv(name, value)
 			}

@@ -13,8 +13,8 @@ import (
 func TestMetrics(t *testing.T) {
 	now, registry := time.Now(), prometheus.NewRegistry()
 	registry.MustRegister(&Monitor{Now: func() time.Time { return now }, records: []adopt.Record{
-		{Spec: adopt.Spec{Name: "dead"}, Phase: adopt.Following, CaughtUp: now.Add(-75 * time.Second), Updated: now},
-		{Spec: adopt.Spec{Name: "new"}, Phase: adopt.Copying, Updated: now},
+		{Name: "dead", Phase: adopt.Following, CaughtUp: now.Add(-75 * time.Second), Updated: now},
+		{Name: "new", Phase: adopt.Copying, Updated: now},
 	}})
 	families, err := registry.Gather()
 	var got []string

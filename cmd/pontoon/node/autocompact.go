@@ -63,8 +63,8 @@ func (f *frontend) newCompactor() *compactor.Compactor {
 		return nil
 	}
 	return compactor.New(compactor.Config{
-		Policy: compactor.Policy{Period: a.Period, Revisions: a.Revisions},
-		Node:   n.id.Node, Sequencer: n.client, Store: n.data, Logger: n.log.With(zap.String("mode", a.Mode)),
+		Period: a.Period, Revisions: a.Revisions,
+		Node: n.id.Node, Sequencer: n.client, Store: n.data, Logger: n.log.With(zap.String("mode", a.Mode)),
 		Compact: func(ctx context.Context, rev ids.Revision) error {
 			_, err := n.KV().Compact(ctx, &pb.CompactionRequest{Revision: int64(rev)})
 			return err

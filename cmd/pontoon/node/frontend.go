@@ -385,14 +385,12 @@ func (f *frontend) start() (err error) {
 
 func (f *frontend) serve(l net.Listener, serve func(net.Listener) error) {
 	f.lns = append(f.lns, l)
-	f.wg.Add(1)
-	go func() {
-		defer f.wg.Done()
+	f.wg.Go(func() {
 		if err := serve(l); err != nil && !errors.Is(err, net.ErrClosed) &&
 			!errors.Is(err, http.ErrServerClosed) {
 			f.n.fail(fmt.Errorf("serving %v: %w", l.Addr(), err))
 		}
-	}()
+	})
 }
 
 // stopClients closes the listeners, and waits for the requests of this node's clients.

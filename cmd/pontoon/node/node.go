@@ -523,11 +523,9 @@ func (n *Node) campaignsAtStart(d *ids.Descriptor) bool {
 }
 
 func (n *Node) spawn(f func(context.Context)) {
-	n.run.wg.Add(1)
-	go func() {
-		defer n.run.wg.Done()
+	n.run.wg.Go(func() {
 		f(n.run.ctx)
-	}()
+	})
 }
 
 // Ready is closed when clients are served.

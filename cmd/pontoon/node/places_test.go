@@ -43,7 +43,7 @@ func TestAdvertises(t *testing.T) {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-		c := Config{AdvertisePeerURLs: us, Injected: Injected{Context: ctx}}
+		c := Config{AdvertisePeerURLs: us, Context: ctx}
 		err = c.advertises(strings.Split(tc.cluster, ","), resolve)
 		cancel()
 		if (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {

@@ -18,7 +18,7 @@ import (
 // of them. The members are returned in the order in which their names first appear.
 func ParseInitialCluster(s string) ([]Member, error) {
 	var out []Member
-	for _, part := range strings.Split(s, ",") {
+	for part := range strings.SplitSeq(s, ",") {
 		part = strings.TrimSpace(part)
 		if part == "" {
 			continue
@@ -43,7 +43,7 @@ func ParseInitialCluster(s string) ([]Member, error) {
 // ParseURLs reads a comma-separated list of URLs. Errors name the flag.
 func ParseURLs(flag, s string) ([]url.URL, error) {
 	var out []url.URL
-	for _, part := range strings.Split(s, ",") {
+	for part := range strings.SplitSeq(s, ",") {
 		part = strings.TrimSpace(part)
 		if part == "" {
 			continue
@@ -161,8 +161,7 @@ func addresses(ctx context.Context, resolve lookup, host string) ([]netip.Addr, 
 			return found, nil
 		}
 		if !clock.Sleep(ctx, time.Second) {
-			var dns *net.DNSError
-			if errors.As(err, &dns) {
+			if dns, ok := errors.AsType[*net.DNSError](err); ok {
 				err = errors.New(dns.Err)
 			}
 			return nil, fmt.Errorf("failed to resolve %s: %w", host, err)

@@ -101,7 +101,7 @@ func (t *Table) Current() ids.Revision {
 func (t *Table) Add(id ids.RangeID, span ids.Span) *Entry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := &Entry{id: id, span: span, Progress: Progress{Hold: NoHold}}
+	e := &Entry{id: id, span: span, Hold: NoHold}
 	e.element = t.entries.PushFront(e)
 	t.changedLocked(e)
 	return e

@@ -30,8 +30,8 @@ func user(name string) func() string { return func() string { return name } }
 // TestSettings: a quota survives being a setting, and what is none is refused with the reason.
 func TestSettings(t *testing.T) {
 	for _, q := range []Quota{
-		{Prefix: "/a/", Limits: Limits{Bytes: 1, Keys: 2, Writes: 3, Watchers: 4}},
-		{User: "u", Limits: Limits{Writes: 3}},
+		{Prefix: "/a/", Bytes: 1, Keys: 2, Writes: 3, Watchers: 4},
+		{User: "u", Writes: 3},
 	} {
 		got, ok, err := Parse(q.Setting(), q.Value())
 		if got != q || !ok || err != nil {
@@ -73,9 +73,9 @@ func TestMeasured(t *testing.T) {
 	var table Table
 	var states []*pontoonpb.QuotaState
 	for _, p := range []string{"/", "/a/", "/a/x/", "/b/", "/c/", "\xc3\xbf"} {
-		states = append(states, state(Quota{Prefix: p, Limits: Limits{Keys: 1}}, &pontoonpb.QuotaState{}))
+		states = append(states, state(Quota{Prefix: p, Keys: 1}, &pontoonpb.QuotaState{}))
 	}
-	states = append(states, state(Quota{Prefix: "/b/w", Limits: Limits{Writes: 1}}, &pontoonpb.QuotaState{}))
+	states = append(states, state(Quota{Prefix: "/b/w", Writes: 1}, &pontoonpb.QuotaState{}))
 	table.set(states)
 	for _, c := range []struct{ from, to, want string }{
 		{"/a/", "/b/", "/ /a/ /a/x/"},
@@ -103,7 +103,7 @@ func TestMeasured(t *testing.T) {
 func TestWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var table Table
-		q := Quota{Prefix: "/a/", Limits: Limits{Writes: 100}}
+		q := Quota{Prefix: "/a/", Writes: 100}
 		table.set([]*pontoonpb.QuotaState{state(q, &pontoonpb.QuotaState{WriteShare: 100})})
 		put := func(ctx context.Context, key string) error {
 			return table.Admit(ctx, Request{Writes: [][]byte{[]byte(key)}, User: user("")})
@@ -145,8 +145,8 @@ func TestWrites(t *testing.T) {
 // TestWatchers: a quota counts the watchers of all nodes, and those of a user apart from those of a prefix.
 func TestWatchers(t *testing.T) {
 	var table Table
-	a := Quota{Prefix: "/a/", Limits: Limits{Watchers: 5}}
-	u := Quota{User: "u", Limits: Limits{Watchers: 1}}
+	a := Quota{Prefix: "/a/", Watchers: 5}
+	u := Quota{User: "u", Watchers: 1}
 	update := func(elsewhere int64) {
 		table.set([]*pontoonpb.QuotaState{
 			state(a, &pontoonpb.QuotaState{WatchersElsewhere: elsewhere}), state(u, &pontoonpb.QuotaState{}),
@@ -211,7 +211,7 @@ func TestConnections(t *testing.T) {
 		}
 	}
 	admits("u", true)
-	table.set([]*pontoonpb.QuotaState{state(Quota{User: "u", Limits: Limits{Connections: 3}}, &pontoonpb.QuotaState{ConnectionsElsewhere: 1})})
+	table.set([]*pontoonpb.QuotaState{state(Quota{User: "u", Connections: 3}, &pontoonpb.QuotaState{ConnectionsElsewhere: 1})})
 	admits("u", true)
 	admits("u", false)
 	admits("v", true)

@@ -73,11 +73,12 @@ func (u Usage) String() string {
 	names := slices.SortedFunc(maps.Keys(short), func(a, b string) int {
 		return cmp.Or(cmp.Compare(short[b].Ops, short[a].Ops), cmp.Compare(a, b))
 	})
-	s := fmt.Sprintf("reads %v, WAL writes %v, table writes %v", u.Reads, u.WAL, u.Tables)
+	var s strings.Builder
+	s.WriteString(fmt.Sprintf("reads %v, WAL writes %v, table writes %v", u.Reads, u.WAL, u.Tables))
 	for _, name := range names[:min(len(names), causesMax)] {
-		s += fmt.Sprintf("\n  %v: %s", short[name], name)
+		s.WriteString(fmt.Sprintf("\n  %v: %s", short[name], name))
 	}
-	return s
+	return s.String()
 }
 
 type stack [96]uintptr

@@ -21,7 +21,7 @@ type leader struct {
 
 func newLeader(t *testing.T) *leader {
 	return &leader{
-		Copies: Copies{Range: 3, ElectionTicks: 2, Problems: new(problem.Board)}, t: t,
+		Range: 3, ElectionTicks: 2, Problems: new(problem.Board), t: t,
 		view: quiesce.View{Last: 10, Commit: 10, Peers: []quiesce.Peer{{ID: 2, Alive: true}}},
 	}
 }

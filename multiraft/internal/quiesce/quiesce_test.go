@@ -17,7 +17,7 @@ type leader struct {
 }
 
 func newLeader() *leader {
-	l := &leader{View: View{Last: 10, Commit: 10}, now: 100}
+	l := &leader{Last: 10, Commit: 10, now: 100}
 	for id := uint64(2); id <= 3; id++ {
 		l.Peers = append(l.Peers, Peer{id, tracker.Progress{Match: 10, State: tracker.StateReplicate}, true})
 		l.Sent(l.heartbeat(id))

@@ -13,7 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // Log is a group's log as raft reads it (raft.Storage): the engine's log with its newest part in memory.
@@ -226,9 +225,9 @@ func (l *Log) Term(i uint64) (uint64, error) {
 	case i > l.last:
 		return 0, raft.ErrUnavailable
 	}
-	for n := len(l.runs) - 1; n >= 0; n-- {
-		if l.runs[n].index <= i {
-			return l.runs[n].term, nil
+	for _, v := range slices.Backward(l.runs) {
+		if v.index <= i {
+			return v.term, nil
 		}
 	}
 	term, err := l.engine.Term(l.r, i)
@@ -259,6 +258,6 @@ func (l *Log) FirstIndex() (uint64, error) { return l.truncated.Index + 1, nil }
 func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	at := l.Applied
 	return &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
-		Index: proto.Uint64(at.Index), Term: proto.Uint64(at.Term), ConfState: raftpb.EnsureConfState(l.Conf),
+		Index: new(at.Index), Term: new(at.Term), ConfState: raftpb.EnsureConfState(l.Conf),
 	}}, nil
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // Raft counts the bytes of entries when it passes them to Apply, and again after that. If the log changed
@@ -21,7 +20,7 @@ import (
 func TestEntriesOutliveTheTail(t *testing.T) {
 	entries := func(term uint64) (ents []*raftpb.Entry) {
 		for i := range uint64(10) {
-			ents = append(ents, &raftpb.Entry{Term: proto.Uint64(term), Index: proto.Uint64(11 + i), Data: make([]byte, 100)})
+			ents = append(ents, &raftpb.Entry{Term: new(term), Index: new(11 + i), Data: make([]byte, 100)})
 		}
 		return ents
 	}

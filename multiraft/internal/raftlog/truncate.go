@@ -152,8 +152,8 @@ func (t *Truncator) Due() bool {
 // other replicas. Live followers need the entries after the index live, and copies those after copied.
 func (t *Truncator) TruncateOld(live, copied uint64, keepTicks int) {
 	var most *limits // not needed while all replicas keep up
-	for i := len(t.marks) - 1; i >= 0; i-- {
-		m := t.marks[i]
+	for i, m := range slices.Backward(t.marks) {
+
 		kept := t.bytes - m.bytes
 		if t.now-m.tick < keepTicks && kept < KeepBytes {
 			continue

@@ -166,10 +166,10 @@ func DecodeHeader(b []byte) (h Header, err error) {
 func (h *Header) Message() *raftpb.Message {
 	return &raftpb.Message{
 		Type: raftpb.MsgSnap.Enum(),
-		From: proto.Uint64(uint64(h.From)), To: proto.Uint64(uint64(h.To)), Term: proto.Uint64(h.Term),
+		From: new(uint64(h.From)), To: new(uint64(h.To)), Term: new(h.Term),
 		Snapshot: &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
 			ConfState: raftpb.EnsureConfState(h.State.ConfState),
-			Index:     proto.Uint64(h.State.Applied.Index), Term: proto.Uint64(h.State.Applied.Term),
+			Index:     new(h.State.Applied.Index), Term: new(h.State.Applied.Term),
 		}},
 	}
 }

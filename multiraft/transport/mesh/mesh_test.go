@@ -184,7 +184,7 @@ func TestRelay(t *testing.T) {
 
 func TestFlappingLinkStaysRelayed(t *testing.T) {
 	l, now := &link{}, time.Now()
-	relays := []relayProbe{{route: route{via: 3}}}
+	relays := []relayProbe{{via: 3}}
 	for round, direct := range []bool{false, false, false, true, true, false, true, true} {
 		if l.update(&probe{direct: direct, relays: relays}, now); l.route.via != 3 {
 			t.Fatalf("round %d: not relayed", round)

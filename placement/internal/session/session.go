@@ -150,11 +150,9 @@ func New(cfg Config) *Session {
 
 // Start starts the search for the sequencer.
 func (s *Session) Start() {
-	s.done.Add(1)
-	go func() {
-		defer s.done.Done()
+	s.done.Go(func() {
 		s.keepSession()
-	}()
+	})
 }
 
 // Close fails all waiting requests with ErrClosed or ErrSessionLost, and waits for the goroutine that Start started.

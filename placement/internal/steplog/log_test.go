@@ -69,10 +69,9 @@ func randomStep(r *rand.Rand, ranges int) Done {
 	for i := range reason {
 		reason[i] = byte('#' + r.IntN(90)) // hard to compress
 	}
-	return Done{Size: r.Uint64N(1 << 30), Leader: ids.NodeID(r.Uint64()), Step: balancer.Step{
+	return Done{Size: r.Uint64N(1 << 30), Leader: ids.NodeID(r.Uint64()),
 		Kind: balancer.StepKind(1 + r.IntN(6)), Range: ids.RangeID(1 + r.IntN(ranges)), Node: ids.NodeID(1 + r.IntN(3)),
-		Remove: ids.NodeID(r.IntN(4)), Scheduler: causes[r.IntN(len(causes))], Reason: string(reason),
-	}}
+		Remove: ids.NodeID(r.IntN(4)), Scheduler: causes[r.IntN(len(causes))], Reason: string(reason)}
 }
 
 // TestTotalsAndBounds compares the totals of two days of random steps with a plain list, while the changes overflow.
@@ -137,7 +136,7 @@ func TestMoveCountsUnderItsCause(t *testing.T) {
 func TestChangesSince(t *testing.T) {
 	l := Decode(nil, start)
 	for i := range 3 * changesShown {
-		l.Add(time.UnixMilli(int64(i)), Done{Step: balancer.Step{Kind: balancer.Split, Range: ids.RangeID(i)}})
+		l.Add(time.UnixMilli(int64(i)), Done{Kind: balancer.Split, Range: ids.RangeID(i)})
 	}
 	for since, want := range map[int64]int{0: changesShown, changesShown: 2 * changesShown, 3 * changesShown: 0} {
 		if got := len(l.Summary(start, threeNodes(), Moving, since).Changes); got != want {
@@ -164,9 +163,9 @@ func TestWrongClock(t *testing.T) {
 
 func TestTransfersDoNotDisplaceMoves(t *testing.T) {
 	l := Decode(nil, start)
-	l.Add(start, Done{Step: balancer.Step{Kind: balancer.AddLearner, Range: 1, Node: 2}})
+	l.Add(start, Done{Kind: balancer.AddLearner, Range: 1, Node: 2})
 	for id := range ids.RangeID(5 * changesMax) {
-		l.Add(start, Done{Step: balancer.Step{Kind: balancer.TransferLeader, Range: id, Node: 2}})
+		l.Add(start, Done{Kind: balancer.TransferLeader, Range: id, Node: 2})
 	}
 	if got := Decode(l.Encode(start), start).Summary(start, threeNodes(), Moving, 0).Changes; len(got) != 1 || got[0].Kind != "copy" {
 		t.Errorf("got %v, want the copy", got)
@@ -175,7 +174,7 @@ func TestTransfersDoNotDisplaceMoves(t *testing.T) {
 
 func TestCorruptRecordStartsOver(t *testing.T) {
 	l := Decode(nil, start)
-	l.Add(start, Done{Step: balancer.Step{Kind: balancer.Split, Range: 1}})
+	l.Add(start, Done{Kind: balancer.Split, Range: 1})
 	value, later := l.Encode(start), start.Add(time.Hour)
 	if got := Decode(value[:len(value)/2], later); !reflect.DeepEqual(got, &Log{Since: later.UnixMilli()}) {
 		t.Errorf("got %+v", got)
@@ -231,7 +230,7 @@ func TestStepEndsRest(t *testing.T) {
 	if !l.SetRest(start, true) || l.SetRest(later, true) || summary().RestSinceUnixMs != start.UnixMilli() {
 		t.Errorf("a lasting rest: %v", summary())
 	}
-	if l.Add(later, Done{Step: balancer.Step{Kind: balancer.Split}}); summary().State != Unknown {
+	if l.Add(later, Done{Kind: balancer.Split}); summary().State != Unknown {
 		t.Errorf("after a step: %v", summary())
 	}
 	if l.SetRest(later, true); summary().RestSinceUnixMs != later.UnixMilli() {
@@ -249,7 +248,7 @@ func TestManual(t *testing.T) {
 		return out
 	}
 	l := Decode(nil, start)
-	l.Add(start, Done{Step: balancer.Step{Kind: balancer.Split, Range: 3}, Created: []ids.RangeID{9}})
+	l.Add(start, Done{Kind: balancer.Split, Range: 3, Created: []ids.RangeID{9}})
 	for _, c := range []struct{ before, after, want string }{
 		{"3am 4mz", "3am 4mz", ""},
 		{"3am 4mz", "3ac 5cd 6dm 4mz", "split 3 0 [5 6];"},
@@ -276,10 +275,9 @@ func TestManual(t *testing.T) {
 
 func TestPastChangesReadAsPast(t *testing.T) {
 	l := Decode(nil, start)
-	l.Add(start, Done{Step: balancer.Step{
+	l.Add(start, Done{
 		Kind: balancer.AddLearner, Range: 7, Node: 3, Scheduler: balancer.Replicas,
-		Reason: "moving to a, b, c, which evens out replicas by disk size",
-	}})
+		Reason: "moving to a, b, c, which evens out replicas by disk size"})
 	sized := func(id ids.RangeID, start, end string) balancer.Range {
 		return balancer.Range{Desc: &ids.Descriptor{ID: id, Span: ids.Span{Start: []byte(start), End: []byte(end)}}}
 	}

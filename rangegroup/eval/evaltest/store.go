@@ -370,9 +370,9 @@ func (s *Store) scan(span ids.Span, at ids.Revision, opt storage.ScanOptions, fn
 
 func (s *Store) at(key string, at ids.Revision) (storage.Version, bool) {
 	list := s.versions[key]
-	for i := len(list) - 1; i >= 0; i-- {
-		if list[i].Mod <= at {
-			return list[i], !list[i].Tombstone
+	for _, l := range slices.Backward(list) {
+		if l.Mod <= at {
+			return l, !l.Tombstone
 		}
 	}
 	return storage.Version{}, false

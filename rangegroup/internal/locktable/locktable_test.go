@@ -56,7 +56,7 @@ func conflict(a, b *waiter) bool {
 
 func (w *lockWorld) arrive(i int) {
 	w.next++
-	p := &waiter{Party: Party{Age: ids.Age{Revision: ids.Revision(w.rng.IntN(int(w.next) + 1)), Seq: w.next}, Locks: randomLocks(w.rng)}}
+	p := &waiter{Age: ids.Age{Revision: ids.Revision(w.rng.IntN(int(w.next) + 1)), Seq: w.next}, Locks: randomLocks(w.rng)}
 	if w.rng.IntN(3) > 0 {
 		p.Attempt = ids.Attempt{Node: 1, Seq: w.next, Number: 1}
 	}
@@ -268,7 +268,7 @@ func TestNoDeadlock(t *testing.T) {
 					free(y)
 				})
 			default:
-				w := &waiter{Party: Party{Attempt: ids.Attempt{Seq: x.Age.Seq, Number: x.number}, Age: x.Age, Locks: x.locks[k]}}
+				w := &waiter{Attempt: ids.Attempt{Seq: x.Age.Seq, Number: x.number}, Age: x.Age, Locks: x.locks[k]}
 				if tables[k].Blocked(&w.Party) {
 					x.waits = w
 					tables[k].Wait(w)
@@ -298,7 +298,7 @@ func TestThousandsWaitForLock(t *testing.T) {
 	holder := &Party{Attempt: ids.Attempt{Seq: 1}, Locks: []Lock{{span("a", ""), true}}}
 	table.Hold(holder)
 	for i := range uint64(16000) {
-		table.Wait(&waiter{Party: Party{Age: ids.Age{Revision: 1, Seq: i}, Locks: []Lock{{span("a", ""), true}}}})
+		table.Wait(&waiter{Age: ids.Age{Revision: 1, Seq: i}, Locks: []Lock{{span("a", ""), true}}})
 	}
 	table.Release(holder)
 	began := time.Now()
@@ -346,7 +346,7 @@ func TestCheck(t *testing.T) {
 		hold(Lock{span("s", ""), false})
 		hold(Lock{span("s", ""), false})
 		for n := range uint64(2) {
-			table.Wait(&waiter{Party: Party{Age: ids.Age{Seq: n}, Locks: []Lock{{span("k", ""), true}}}})
+			table.Wait(&waiter{Age: ids.Age{Seq: n}, Locks: []Lock{{span("k", ""), true}}})
 		}
 		c.change()
 		if got := fmt.Sprint(table.Check(holders, granted)); !strings.Contains(got, c.want) {

@@ -166,7 +166,7 @@ type scanOptions struct {
 
 // options returns the options of a scan. A metered scan is also charged for the tombstones that it skips.
 func (s *State) options(withValue, metered bool) scanOptions {
-	opt := scanOptions{ScanOptions: storage.ScanOptions{WithoutValue: !withValue}}
+	opt := scanOptions{WithoutValue: !withValue}
 	if metered {
 		opt.skipped = func([]byte) bool { return s.Charge(1, 0) }
 	}

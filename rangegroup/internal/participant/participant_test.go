@@ -88,7 +88,7 @@ func (w *world) load() *Participant {
 
 // run evaluates a request, and then undoes it or takes it through the log. It returns the response, if there is one.
 func (w *world) run(p *Participant, op proto.Message, undo bool) proto.Message {
-	r := &Request{Request: leasestate.Request{Op: op}, yields: true}
+	r := &Request{Op: op, yields: true}
 	s := p.Evaluate(&eval.Env{Current: w.current, Self: eval.Pending(1)}, nil, r)
 	switch {
 	case s == nil:

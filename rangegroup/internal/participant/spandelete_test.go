@@ -88,10 +88,10 @@ func TestRevocationPieces(t *testing.T) {
 	}
 	attempt, lease, all := &pontoonpb.Attempt{Seq: 1}, &pontoonpb.LeaseName{Id: 7, Incarnation: 1}, wire.SpanToProto(ids.UserSpace)
 	w.run(p, &pontoonpb.PrepareRequest{Attempt: attempt, Revoke: lease, RevokeSpan: all}, false)
-	last := p.Evaluate(nil, nil, &Request{Request: leasestate.Request{Op: &pontoonpb.ResolveRequest{
+	last := p.Evaluate(nil, nil, &Request{Op: &pontoonpb.ResolveRequest{
 		Attempt: attempt, Commit: true, Revision: 2,
 		Effects: &pontoonpb.Effects{Deletes: []*pontoonpb.SpanDelete{{Span: all, Count: 5, Lease: lease}}},
-	}}})
+	}})
 	blocked := func(from, to int) bool {
 		span := ids.Span{Start: numberedKey(from), End: numberedKey(to)}
 		return p.locks.Blocked(&locktable.Party{Locks: []locktable.Lock{{Span: span}}})

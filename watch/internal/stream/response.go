@@ -337,8 +337,7 @@ func (r *response) failed(err error) error {
 		st.postpone(r.it, overdue)
 		return nil
 	}
-	var compacted *kvevent.CompactedError
-	if errors.As(err, &compacted) {
+	if compacted, ok := errors.AsType[*kvevent.CompactedError](err); ok {
 		w.Compact(max(compacted.Floor, st.srv.cfg.Source.Floor()))
 	} else {
 		w.CancelTooLarge(rev, err)

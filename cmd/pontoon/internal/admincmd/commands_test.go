@@ -45,7 +45,7 @@ func TestCommands(t *testing.T) {
 				return ""
 			case "pontoon":
 				var all strings.Builder
-				for _, line := range strings.Split(d.Input, "\n") {
+				for line := range strings.SplitSeq(d.Input, "\n") {
 					all.WriteString(runLine(t, line, addr))
 				}
 				return all.String()
@@ -155,7 +155,7 @@ func TestClientVariables(t *testing.T) {
 		{"ETCDCTL_COMMAND_TIMEOUT=soon", "node list --endpoints=" + addr, 2, "ETCDCTL_COMMAND_TIMEOUT"},
 	} {
 		t.Run(tc.env, func(t *testing.T) {
-			for _, kv := range strings.Split(tc.env, " ") {
+			for kv := range strings.SplitSeq(tc.env, " ") {
 				name, value, _ := strings.Cut(kv, "=")
 				t.Setenv(name, value)
 			}

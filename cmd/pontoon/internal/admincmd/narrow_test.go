@@ -43,7 +43,7 @@ func TestCommandsFit(t *testing.T) {
 				f.harm(d.CmdArgs)
 				return d.Expected
 			}
-			for _, line := range strings.Split(d.Input, "\n") {
+			for line := range strings.SplitSeq(d.Input, "\n") {
 				var out, errs strings.Builder
 				args := append(strings.Fields(line), "--endpoints="+addr)
 				run(args, strings.NewReader(""), cmdtest.Narrow(&out), cmdtest.Narrow(&errs))

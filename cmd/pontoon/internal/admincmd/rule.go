@@ -190,7 +190,7 @@ func newRuleRemoveCommand() *cobra.Command {
 					}
 				}
 				slices.Sort(prefixes)
-				c := &ruleChange{Batch: rule.Batch{Remove: slices.Compact(prefixes)}}
+				c := &ruleChange{Remove: slices.Compact(prefixes)}
 				for _, prefix := range c.Remove {
 					r := ruleFor(old, prefix)
 					if r == nil {

@@ -217,8 +217,7 @@ func (o *saveOptions) receiveFrom(ctx context.Context, endpoint string) error {
 	if status.Code(cause) != codes.Unavailable || ctx.Err() != nil {
 		return err
 	}
-	var starting *cli.StartingError
-	if errors.As(err, &starting) {
+	if starting, ok := errors.AsType[*cli.StartingError](err); ok {
 		err = fmt.Errorf("%s: %s; if quorum is lost, stop it and run pontoon salvage on its data directory", endpoint, starting.Problem)
 	}
 	return &cli.UnavailableError{Err: err}

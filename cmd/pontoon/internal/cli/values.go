@@ -38,7 +38,7 @@ type ListValue struct{ To *[]string }
 
 func (v ListValue) Set(s string) error {
 	*v.To = nil
-	for _, part := range strings.Split(s, ",") {
+	for part := range strings.SplitSeq(s, ",") {
 		if part = strings.TrimSpace(part); part != "" {
 			*v.To = append(*v.To, part)
 		}

@@ -15,18 +15,19 @@ func Paste(t *testing.T, output string) (commands [][]string) {
 	}
 	// No argument can contain a NUL, so one follows each argument, and the marker follows each command.
 	const marker = "<end of command>"
-	script := `pontoon() { printf '%s\0' "$@" '` + marker + "'; }\n"
+	var script strings.Builder
+	script.WriteString(`pontoon() { printf '%s\0' "$@" '` + marker + "'; }\n")
 	for line := range strings.Lines(output) {
 		if strings.HasPrefix(line, "  pontoon ") {
-			script += line
+			script.WriteString(line)
 		}
 	}
 	cmd := exec.CommandContext(t.Context(), shell)
 	cmd.Dir = t.TempDir()
-	cmd.Stdin = strings.NewReader(script)
+	cmd.Stdin = strings.NewReader(script.String())
 	printed, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatalf("the shell rejects the commands: %v\n%s\n%s", err, printed, script)
+		t.Fatalf("the shell rejects the commands: %v\n%s\n%s", err, printed, script.String())
 	}
 	var args []string
 	for word := range strings.SplitSeq(string(printed), "\x00") {

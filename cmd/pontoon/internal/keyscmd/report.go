@@ -200,9 +200,10 @@ func commandLine(verb string, args, flags []string) string {
 	if slices.ContainsFunc(args, looksLikeFlag) {
 		words = slices.Concat(flags, []string{"--"}, args)
 	}
-	line := "pontoon keys " + verb
+	var line strings.Builder
+	line.WriteString("pontoon keys " + verb)
 	for _, word := range words {
-		line += " " + cli.ShellQuote(word)
+		line.WriteString(" " + cli.ShellQuote(word))
 	}
-	return line
+	return line.String()
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"slices"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -32,17 +33,17 @@ func (c *devCluster) describe(ctx context.Context, out io.Writer, temporary bool
 	fmt.Fprintf(out, "Pontoon %s: %s, ready in %v.\n\n", cli.Version, size, took.Round(10*time.Millisecond))
 	tw := tabwriter.NewWriter(out, 0, 4, 3, ' ', 0)
 	fmt.Fprintln(tw, "NODE\tCLIENTS\tPEERS\tDATA")
-	endpoints := ""
+	var endpoints strings.Builder
 	for i, cfg := range c.cfgs {
 		clients := hostPorts(cfg.ClientListeners)
 		if i > 0 {
-			endpoints += ","
+			endpoints.WriteString(",")
 		}
-		endpoints += clients
+		endpoints.WriteString(clients)
 		fmt.Fprintf(tw, "%s\t%s\t%s\t%s\n", cfg.Name, clients, hostPorts(cfg.PeerListeners), cfg.DataDir)
 	}
 	_ = tw.Flush()
-	fmt.Fprintf(out, "\nTry it:      etcdctl --endpoints=%s put greeting hello\n", endpoints)
+	fmt.Fprintf(out, "\nTry it:      etcdctl --endpoints=%s put greeting hello\n", endpoints.String())
 	fmt.Fprintf(out, "Ranges:      pontoon range list --endpoints=%s\n", hostPorts(c.cfgs[0].ClientListeners))
 	fmt.Fprintf(out, "Metrics:     http://%s/metrics (per node)\n", hostPorts(c.cfgs[0].ClientListeners))
 	fmt.Fprintf(out, "Console:     http://%s/console/\n", hostPorts(c.cfgs[0].ClientListeners))

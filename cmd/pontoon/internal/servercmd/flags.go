@@ -215,7 +215,7 @@ func parseSplits(s string) ([][]byte, error) {
 		return keys, nil
 	}
 	var keys [][]byte
-	for _, part := range strings.Split(s, ",") {
+	for part := range strings.SplitSeq(s, ",") {
 		if strings.Contains(part, `\`) {
 			unquoted, err := strconv.Unquote(`"` + part + `"`)
 			if err != nil {

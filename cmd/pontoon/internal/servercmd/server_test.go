@@ -45,7 +45,7 @@ func TestEveryEtcdFlagIsKnown(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := newServerOptions()
-	for _, name := range strings.Fields(string(raw)) {
+	for name := range strings.FieldsSeq(string(raw)) {
 		if o.flags.Lookup(name) == nil {
 			t.Errorf("--%s is unknown", name)
 		}

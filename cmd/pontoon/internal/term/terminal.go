@@ -130,7 +130,7 @@ func Wrap(text string, width int) (lines []string) {
 		return []string{text}
 	}
 	line, n := "", 0
-	for _, word := range strings.Fields(text) {
+	for word := range strings.FieldsSeq(text) {
 		size := utf8.RuneCountInString(word)
 		if n > 0 && n+1+size > width {
 			lines = append(lines, line)

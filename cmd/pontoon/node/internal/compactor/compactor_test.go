@@ -33,7 +33,7 @@ func (m *model) Ranges() ([]storage.RangeState, error) {
 
 func (m *model) start(keep int64) *Compactor {
 	return New(Config{
-		Policy: Policy{Revisions: keep}, Node: 1, Sequencer: m, Store: m, Logger: zap.NewNop(),
+		Revisions: keep, Node: 1, Sequencer: m, Store: m, Logger: zap.NewNop(),
 		Compact: func(_ context.Context, rev ids.Revision) error { m.floor = rev; return nil },
 	})
 }
