@@ -166,8 +166,10 @@ func checkCreate(r *pontoonpb.TenantCreateRequest, password string) (quotas map[
 	}
 	l, quotas := r.GetLimits(), map[string][]byte{}
 	for _, q := range []quota.Quota{
-		{Prefix: string(r.Prefix),
-			Bytes: l.GetBytes(), Keys: l.GetKeys(), Writes: l.GetWrites(), Reads: l.GetReads(), Watchers: l.GetWatchers()},
+		{
+			Prefix: string(r.Prefix),
+			Bytes:  l.GetBytes(), Keys: l.GetKeys(), Writes: l.GetWrites(), Reads: l.GetReads(), Watchers: l.GetWatchers(),
+		},
 		{User: r.Name, Connections: l.GetConnections(), Leases: l.GetLeases()},
 	} {
 		if q.Limits == (quota.Limits{}) {

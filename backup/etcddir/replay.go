@@ -348,8 +348,7 @@ func (s *store) put(p *pb.PutRequest) {
 
 func (s *store) delete(keys []*restore.Version) {
 	for _, old := range keys {
-		v := restore.Version{Key: old.Key,
-			Tombstone: true}
+		v := restore.Version{Key: old.Key, Tombstone: true}
 		s.write(&v)
 		delete(s.keys, string(old.Key))
 	}

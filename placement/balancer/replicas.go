@@ -29,8 +29,10 @@ func (p *Planner) balanceReplicas() {
 	}
 	for _, o := range p.pools.all {
 		if o.pairs != nil {
-			b := balance{usage: &p.usage, draft: &p.draft, sizeMin: min(1/p.ledger.mean[byCount], p.set.Tolerance) / 4,
-				exchanger: p.exchanger(o, func(i int32) float64 { return p.ledger.sizes(&p.ranges[i])[byBytes] })}
+			b := balance{
+				usage: &p.usage, draft: &p.draft, sizeMin: min(1/p.ledger.mean[byCount], p.set.Tolerance) / 4,
+				exchanger: p.exchanger(o, func(i int32) float64 { return p.ledger.sizes(&p.ranges[i])[byBytes] }),
+			}
 			m := p.layout.bytesOf(o)
 			b.mean = m.Mean()
 			b.run(wait)

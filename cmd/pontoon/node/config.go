@@ -347,25 +347,32 @@ type TransportParams struct {
 func Default() Config {
 	local := func(port string) []url.URL { return []url.URL{{Scheme: "http", Host: "localhost:" + port}} }
 	return Config{
-		Name:                 "default",
-		ListenClientURLs:     local("2379"),
-		ListenPeerURLs:       local("2380"),
-		AdvertiseClientURLs:  local("2379"),
-		AdvertisePeerURLs:    local("2380"),
-		InitialClusterState:  ClusterNew,
-		InitialClusterToken:  bootstrap.DefaultToken,
+		Name:                "default",
+		ListenClientURLs:    local("2379"),
+		ListenPeerURLs:      local("2380"),
+		AdvertiseClientURLs: local("2379"),
+		AdvertisePeerURLs:   local("2380"),
+
+		InitialClusterState: ClusterNew,
+		InitialClusterToken: bootstrap.DefaultToken,
+
 		MaxTxnOps:            128,
 		MaxRequestBytes:      1536 << 10,
 		MaxKeyBytes:          64 << 10,
 		MaxConcurrentStreams: 1<<32 - 1,
 		MaxLearners:          1,
-		KeepAliveMinTime:     5 * time.Second,
-		KeepAliveInterval:    2 * time.Hour,
-		KeepAliveTimeout:     20 * time.Second,
-		SelfSignedYears:      1,
-		AuthToken:            "simple", AuthTokenTTL: 300, BcryptCost: 10,
+
+		KeepAliveMinTime:  5 * time.Second,
+		KeepAliveInterval: 2 * time.Hour,
+		KeepAliveTimeout:  20 * time.Second,
+
+		SelfSignedYears: 1,
+		AuthToken:       "simple",
+		AuthTokenTTL:    300,
+		BcryptCost:      10,
 		// Pebble takes its memtables from the cache. Two memtables of 64 MiB leave 640 MiB for blocks.
-		CacheBytes: 768 << 20, MemTableBytes: 64 << 20,
+		CacheBytes:        768 << 20,
+		MemTableBytes:     64 << 20,
 		HeartbeatInterval: 100 * time.Millisecond,
 		ElectionTimeout:   time.Second,
 		SequencerProof:    ProofQuorum,

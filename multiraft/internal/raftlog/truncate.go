@@ -153,7 +153,6 @@ func (t *Truncator) Due() bool {
 func (t *Truncator) TruncateOld(live, copied uint64, keepTicks int) {
 	var most *limits // not needed while all replicas keep up
 	for i, m := range slices.Backward(t.marks) {
-
 		kept := t.bytes - m.bytes
 		if t.now-m.tick < keepTicks && kept < KeepBytes {
 			continue
