@@ -24,12 +24,13 @@ ci-extended:      ## the slow checks; a release needs .ci/run full
 search:           ## fresh seeds and fuzzing, from where the last search stopped; MINUTES=15
 	.ci/run search $(MINUTES)
 
-race:             ## the race detector on everything concurrent
+race:             ## the race detector on the packages with protocols
 	.ci/run race
 
 lint:
 	test -z "$$(gofmt -l .)"
 	$(GO) vet ./...
+	$(GO) fix -diff ./...
 	$(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
 
 vuln:             ## known vulnerabilities in dependencies (needs access to Go's vulnerability database)

@@ -24,7 +24,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [plain, race, simulation]
+        stage: [plain, race, swarm]
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}

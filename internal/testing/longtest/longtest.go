@@ -1,7 +1,7 @@
 // Package longtest lets each test declare when it runs. There are three tiers:
 //
 //	quick    go test ./...            every test that declares nothing; it takes a second or two at most
-//	long     .ci/run                  slower tests, and randomized ones in full, with fixed seeds
+//	long     .ci/run long             slower tests, and randomized ones in full, with fixed seeds
 //	search   .ci/run search MINUTES   fresh seeds, and fuzzing
 //
 // A test declares its tier with a call in its own body:
