@@ -36,6 +36,10 @@ var releaseFlags = map[string][]string{
 	checkout.Release10: {"--feature-gates=LeaseCheckpoint=true"},
 }
 
+// restoreFlags has the additional flags of the nodes that restore a release's backups. They have to satisfy the rules
+// without fallback.
+var restoreFlags = map[string][]string{checkout.Release10: {"--node-labels", "disk=ssd"}}
+
 // backupRevisions has the revision of the last backup, for the archives that have later writes.
 var backupRevisions = map[string]string{checkout.Release4: "33", checkout.Release5: "200000000096"}
 
@@ -116,7 +120,7 @@ func TestReleasedData(t *testing.T) {
 					if since(checkout.Release7) {
 						c.run(bin, "backup", "restore", filepath.Join(c.dir, "backup"), "--tenant", "gold", "--output", filepath.Join(c.dir, "gold.db"))
 					}
-					c.restoreBackup(backedUp)
+					c.restoreBackup(backedUp, restoreFlags[release])
 					if since(checkout.Release6) {
 						c.checkNamespaces()
 					}
@@ -193,13 +197,16 @@ type contents struct {
 
 // restoreBackup stops the cluster, and compares the release's data with a cluster that is restored from its backups.
 // There are more nodes than replicas, so each restores a part.
-func (c *cluster) restoreBackup(backedUp []byte) {
+func (c *cluster) restoreBackup(backedUp []byte, flags []string) {
 	must(c.t, os.WriteFile(filepath.Join(c.dir, "now.json"), backedUp, 0o600))
 	c.Stop()
 	var err error
 	c.Cluster, err = proc.NewCluster(c.bin, c.t.TempDir(), 4, "--initial-splits", "k/3,m", "--replicas", "3",
 		"--import", filepath.Join(c.dir, "backup"))
 	must(c.t, err)
+	for _, n := range c.Nodes {
+		n.AddFlags(flags...)
+	}
 	c.t.Cleanup(c.Stop)
 	must(c.t, c.Start(c.ctx))
 	c.compareData("now.json", "lease.json")
