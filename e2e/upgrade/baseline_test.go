@@ -17,9 +17,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// placementGroup is the ID of the range whose leader enables features.
-const placementGroup = 1
-
 // TestUpgradeWithoutBaseline upgrades one node of a cluster that runs the latest release, but has never finalized the full
 // restart that brought it there. The node has to wait until it is rolled back, or until that upgrade is finalized.
 // The clients of the other nodes must notice nothing.
@@ -28,7 +25,7 @@ func TestUpgradeWithoutBaseline(t *testing.T) {
 		created          string
 		placementReplica bool // of the upgraded node; without one, it learns the features from its peers
 	}{
-		{created: checkout.Release4, placementReplica: true}, // the first release with pins
+		{created: checkout.Release3, placementReplica: true}, // the first release with --replicas
 		{created: checkout.Release8, placementReplica: false},
 	} {
 		t.Run(test.created, func(t *testing.T) {
@@ -43,35 +40,29 @@ func TestUpgradeWithoutBaseline(t *testing.T) {
 	}
 }
 
-// candidate is the one node that is upgraded. A pin makes the others offer it the leadership of a range.
+// candidate is the one node that is upgraded.
 type candidate struct {
 	*cluster
-	node   *proc.Node
-	others []*proc.Node
-	pinned uint64 // the ID of that range
+	node    *proc.Node
+	others  []*proc.Node
+	offered uint64 // a range with a replica on the node, which is asked to lead it
 }
 
 // chooseCandidate chooses a node that does not lead the placement group, because it would then enable the baseline itself.
 func (c *cluster) chooseCandidate(placementReplica bool) *candidate {
 	c.t.Helper()
-	ranges := c.listRanges(c.Nodes)
-	placement := ranges[placementGroup]
+	list := c.listRanges(c.Nodes)
 	for i, n := range c.Nodes {
-		if n.Name == placement.Leader || placement.hasReplica(n) != placementReplica {
+		if n.Name == list.PlacementGroup.Leader || list.PlacementGroup.hasReplica(n) != placementReplica {
 			continue
 		}
-		for id, r := range ranges {
-			if id == placementGroup || r.Space != "user" || !r.hasReplica(n) {
-				continue
+		for _, r := range list.Ranges {
+			if r.Space == "user" && r.hasReplica(n) {
+				return &candidate{cluster: c, node: n, others: slices.Concat(c.Nodes[:i], c.Nodes[i+1:]), offered: r.ID}
 			}
-			others := slices.Concat(c.Nodes[:i], c.Nodes[i+1:])
-			if _, err := c.command(c.last, others, "range", "transfer-leader", fmt.Sprint(id), "--to", n.Name, "--yes"); err != nil {
-				c.t.Fatal(err)
-			}
-			return &candidate{cluster: c, node: n, others: others, pinned: id}
 		}
 	}
-	c.t.Fatalf("no node is a candidate: %+v", ranges)
+	c.t.Fatalf("no node is a candidate: %+v", list)
 	return nil
 }
 
@@ -85,6 +76,7 @@ func (c *candidate) checkRemedies() {
 	}
 	c.startBank(l)
 	defer c.finishLoad(l)
+	c.awaitServing()
 
 	c.checkUpgradeWaits(l)
 	c.rollBack()
@@ -114,13 +106,14 @@ func (c *candidate) checkUpgradeWaits(l *load) {
 	})
 	c.checkServesNoClient()
 
-	const observed = 10 * time.Second // for several attempts to restore the pinned leader
 	first := l.newest()
-	for end := time.Now().Add(observed); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
-		for id, r := range c.listRanges(c.others) {
-			if r.Leader == c.node.Name {
-				c.t.Fatalf("%s leads range %d", c.node.Name, id)
-			}
+	if err := c.offerLeadership(); err == nil || !strings.Contains(err.Error(), "is still led by") {
+		c.t.Errorf("%s does not decline the leadership of range %d: %v", c.node.Name, c.offered, err)
+	}
+	list := c.listRanges(c.others)
+	for _, r := range append(list.Ranges, list.PlacementGroup) {
+		if r.Leader == c.node.Name {
+			c.t.Errorf("%s leads range %d", c.node.Name, r.ID)
 		}
 	}
 	if l.newest() == first {
@@ -132,6 +125,12 @@ func (c *candidate) checkUpgradeWaits(l *load) {
 	if c.readiness() == "" {
 		c.t.Fatalf("%s has become ready", c.node.Name)
 	}
+}
+
+// offerLeadership returns nil once the node leads the offered range.
+func (c *candidate) offerLeadership() error {
+	_, err := c.command(c.last, c.others, "range", "transfer-leader", fmt.Sprint(c.offered), "--to", c.node.Name, "--pin", "0", "--yes")
+	return err
 }
 
 // awaitExplanation waits until a text says why the node waits, and names the remedy.
@@ -192,7 +191,7 @@ func (c *candidate) rollBack() {
 	c.awaitServing()
 }
 
-// awaitServing waits until the node is ready, serves a client, and leads the pinned range again.
+// awaitServing waits until the node is ready, and checks that it serves a client and accepts a leadership.
 func (c *candidate) awaitServing() {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.ctx, time.Minute)
@@ -203,16 +202,18 @@ func (c *candidate) awaitServing() {
 	if _, err := c.client([]*proc.Node{c.node}).Put(ctx, "served", "1"); err != nil {
 		c.t.Fatal(err)
 	}
-	for c.listRanges(c.others)[c.pinned].Leader != c.node.Name {
-		if ctx.Err() != nil {
-			c.t.Fatalf("%s does not lead range %d, which is pinned to it", c.node.Name, c.pinned)
-		}
-		time.Sleep(200 * time.Millisecond)
-	}
 	c.well()
+	if err := c.offerLeadership(); err != nil {
+		c.t.Error(err)
+	}
 }
 
-// listedRange is a range in the output of range list.
+// rangeList is the output of range list.
+type rangeList struct {
+	PlacementGroup listedRange
+	Ranges         []listedRange
+}
+
 type listedRange struct {
 	ID       uint64
 	Space    string
@@ -226,20 +227,17 @@ func (r listedRange) hasReplica(n *proc.Node) bool {
 	return slices.Contains(r.Replicas, listedReplica{Node: n.Name})
 }
 
-// listRanges returns all ranges by their IDs.
-func (c *cluster) listRanges(nodes []*proc.Node) map[uint64]listedRange {
+func (c *cluster) listRanges(nodes []*proc.Node) (list rangeList) {
 	c.t.Helper()
 	out, err := c.command(c.last, nodes, "range", "list", "--over", "0", "-o", "json")
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	var list struct{ Ranges []listedRange }
 	if err := json.Unmarshal([]byte(out), &list); err != nil {
 		c.t.Fatalf("failed to parse the ranges: %v\n%s", err, out)
 	}
-	ranges := map[uint64]listedRange{}
-	for _, r := range list.Ranges {
-		ranges[r.ID] = r
+	if list.PlacementGroup.Leader == "" {
+		c.t.Fatalf("the placement group has no leader:\n%s", out)
 	}
-	return ranges
+	return list
 }
