@@ -154,8 +154,6 @@ func (c *conn) onPing(f frame, p []byte) error {
 		return nil
 	}
 	c.mu.Lock()
-	calls, spoke := len(c.calls), c.spoke
-	c.spoke = false
 	if [8]byte(p) == bandwidthPing {
 		if !c.bandwidth.held {
 			c.bandwidth = ping{held: true, since: time.Now()}
@@ -163,6 +161,8 @@ func (c *conn) onPing(f frame, p []byte) error {
 		c.mu.Unlock()
 		return nil
 	}
+	calls, spoke := len(c.calls), c.spoke
+	c.spoke = false
 	c.mu.Unlock()
 	if !c.pings.allow(c.srv.cfg.MinPing, calls, spoke, time.Now()) {
 		return breaks(http2.ErrCodeEnhanceYourCalm, "too_many_pings")

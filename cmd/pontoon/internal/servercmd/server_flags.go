@@ -111,7 +111,7 @@ func (o *serverOptions) memberFlags(fs *pflag.FlagSet) {
 	fs.DurationVar(&c.KeepAliveMinTime, "grpc-keepalive-min-time", c.KeepAliveMinTime, "minimum interval between client pings; "+
 		"clients that ping more often are disconnected")
 	fs.DurationVar(&c.KeepAliveInterval, "grpc-keepalive-interval", c.KeepAliveInterval, "interval between the server's keepalive "+
-		"pings to clients (0: disabled)")
+		"pings to clients (0: the default)")
 	fs.DurationVar(&c.KeepAliveTimeout, "grpc-keepalive-timeout", c.KeepAliveTimeout, "time to wait for a ping response before "+
 		"closing a client connection")
 	fs.BoolVar(&c.ReusePort, "socket-reuse-port", false, "allow several processes to listen on the same ports (SO_REUSEPORT)")
