@@ -57,6 +57,8 @@ type conn struct {
 	draining bool              // guarded by mu: new calls are left to another connection
 	left     bool              // guarded by mu: it is draining, and its last call has ended
 	output                     // guarded by mu
+
+	interrupted interruptedStreams // guarded by mu
 }
 
 // block is the beginning of a block of headers.
@@ -282,7 +284,7 @@ func (c *conn) open(f frame, p []byte) error {
 		return err
 	}
 	if h.reset != 0 {
-		return c.reply(func(b []byte) []byte { return appendReset(b, f.stream, h.reset) })
+		return c.resetStream(f.stream, h.reset, end)
 	}
 	s := &call{conn: c, id: f.stream, head: h}
 	c.mu.Lock()
@@ -290,11 +292,12 @@ func (c *conn) open(f frame, p []byte) error {
 	refused := c.srv.cfg.MaxConcurrentStreams > 0 && len(c.calls) >= int(c.srv.cfg.MaxConcurrentStreams)
 	switch {
 	case c.failed != nil || c.draining:
+		c.interrupted.add(f.stream)
 		c.mu.Unlock()
 		return nil
 	case refused:
 		c.mu.Unlock()
-		return c.reply(func(b []byte) []byte { return appendReset(b, f.stream, http2.ErrCodeRefusedStream) })
+		return c.resetStream(f.stream, http2.ErrCodeRefusedStream, end)
 	}
 	s.window, s.allowed = c.initial, int64(c.srv.initialWindow)
 	c.calls[f.stream], c.newest = s, f.stream
@@ -309,6 +312,8 @@ func (c *conn) open(f frame, p []byte) error {
 	if h.method.stream != nil {
 		s.inbox = newInbox(c.srv.cfg.Intake.Memory())
 		c.begin(s)
+	} else if h.timeout >= 0 {
+		s.Notify((*unfinishedRequest)(s))
 	}
 	if end {
 		return c.requestEnds(s)
@@ -325,6 +330,8 @@ func (c *conn) trailers(stream uint32, p []byte, end bool) error {
 		return err
 	}
 	switch {
+	case s == nil && c.discards(stream, end):
+		return nil
 	case s == nil || s.requestEnded:
 		return breaks(http2.ErrCodeStreamClosed, "HEADERS on a closed stream")
 	case !end:
@@ -353,8 +360,11 @@ func (c *conn) onData(f frame, p []byte) error {
 		s = c.calls[f.stream]
 		c.mu.Unlock()
 	}
+	if s == nil && c.discards(f.stream, f.flags.Has(http2.FlagDataEndStream)) {
+		return nil
+	}
 	if s == nil {
-		return c.reply(func(b []byte) []byte { return appendReset(b, f.stream, http2.ErrCodeStreamClosed) })
+		return c.resetStream(f.stream, http2.ErrCodeStreamClosed, true)
 	}
 	if s.requestEnded {
 		return c.reset(s, http2.ErrCodeStreamClosed)
@@ -439,6 +449,8 @@ func (c *conn) onReset(f frame, p []byte) error {
 	c.mu.Unlock()
 	if s != nil {
 		c.forget(s)
+	} else {
+		c.discards(f.stream, true)
 	}
 	return nil
 }
@@ -446,7 +458,7 @@ func (c *conn) onReset(f frame, p []byte) error {
 // reset resets a stream whose client has broken a rule.
 func (c *conn) reset(s *call, code http2.ErrCode) error {
 	c.forget(s)
-	return c.reply(func(b []byte) []byte { return appendReset(b, s.id, code) })
+	return c.resetStream(s.id, code, s.requestEnded)
 }
 
 // forget ends a call that gets no answer.

@@ -283,8 +283,10 @@ func (c *conn) trailersOf(b []byte, s *call) []byte {
 }
 
 // endRequest tells the client of a call that has ended that it need not send the rest of its request.
-func (*conn) endRequest(b []byte, s *call) []byte {
+// conn.mu must be held.
+func (c *conn) endRequest(b []byte, s *call) []byte {
 	if !s.requestEnded {
+		c.interrupted.add(s.id)
 		b = appendReset(b, s.id, http2.ErrCodeNo)
 	}
 	return b
