@@ -132,8 +132,12 @@ func TestUsersShareWatchers(t *testing.T) {
 				t.Errorf("a remaining watcher got %v", resp)
 			}
 		}
-		if resp := <-flood.resps; resp.WatchId != int64(watchers-1) || resp.CancelReason != stream.ReasonNoMemory {
+		resp := <-flood.resps
+		if resp.WatchId != int64(watchers-1) || resp.CancelReason != stream.ReasonNoMemory {
 			t.Errorf("instead of the cancellation: %v", resp)
+		}
+		if resp.CompactRevision != 2 { // without one, etcd's Go client reports no error
+			t.Errorf("the cancellation names revision %d, want that of the dropped put", resp.CompactRevision)
 		}
 	}, "m")
 }

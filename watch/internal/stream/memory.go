@@ -2,6 +2,7 @@ package stream
 
 import (
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 )
@@ -67,18 +68,36 @@ func (st *Stream) shed(bytes int64) {
 			st.mu.Unlock()
 			return
 		}
+		unsent := st.firstUnsentLocked(w)
 		r := st.removeLocked(w)
 		st.mu.holds++ // its queued events are dropped, so queued progress would hide a gap
 		header.Revision = max(header.Revision, int64(st.mu.last))
-		st.queueLocked(item{resp: &pb.WatchResponse{Header: header, WatchId: w.id, Canceled: true, CancelReason: ReasonNoMemory}})
+		// etcd's Go client drops the reason, and reports an error only for a compaction.
+		st.queueLocked(item{resp: &pb.WatchResponse{
+			Header: header, WatchId: w.id, Canceled: true, CompactRevision: int64(unsent), CancelReason: ReasonNoMemory,
+		}})
 		st.mu.Unlock()
 		st.srv.removed(w, r)
 		bytes -= w.memory()
-		st.warnShed.Do(func() { // etcd's Go client drops the reason
+		st.warnShed.Do(func() {
 			st.srv.cfg.Log.Warn("evicting watchers of the user that has the most, for lack of memory",
 				zap.String("user", budget.PartyOf(st.ctx).User))
 		})
 	}
+}
+
+// firstUnsentLocked returns the first revision whose events the watcher's client may lack if its queue is dropped.
+func (st *Stream) firstUnsentLocked(w *Watcher) ids.Revision {
+	first := w.positionLocked() + 1
+	if w.hold != nil && w.hold.lost > 0 {
+		first = min(first, w.hold.lost)
+	}
+	for it := range st.unsentLocked() {
+		if it.w == w && it.first() > 0 {
+			first = min(first, it.first())
+		}
+	}
+	return max(first, 1)
 }
 
 // sheddableLocked returns the newest of a sample of the acknowledged watchers, or nil. Clients assign ascending IDs.
