@@ -1,6 +1,7 @@
 package eval_test
 
 import (
+	"strconv"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -107,3 +108,22 @@ func (getter) Scan(ids.Span, ids.Revision, storage.ScanOptions, func([]byte, *st
 }
 
 func (getter) Count(ids.Span, ids.Revision) (int64, error) { panic("a single get counts") }
+
+// BenchmarkNestedTxn mixes puts with reads of small spans. Its time per operation must not grow with their number.
+func BenchmarkNestedTxn(b *testing.B) {
+	for _, operations := range []int{500, 5000, 50_000} {
+		b.Run(strconv.Itoa(operations), func(b *testing.B) {
+			req := &pb.TxnRequest{}
+			for i := range operations / 2 {
+				key := strconv.Itoa(i)
+				req.Success = append(req.Success, ops(put(key, ""), get(key, key+"!"))...)
+			}
+			for b.Loop() {
+				if _, err := eval.Txn(newEnv(), req); err != nil {
+					b.Fatal(err)
+				}
+			}
+			b.ReportMetric(float64(b.Elapsed())/float64(b.N*operations), "ns/operation")
+		})
+	}
+}

@@ -1,18 +1,14 @@
 package eval
 
 import (
-	"bytes"
 	"maps"
 	"math/bits"
 
-	"github.com/tidwall/btree"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-
-	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // Limits bound what a request may be.
@@ -247,66 +243,4 @@ func written(ops []*pb.RequestOp) (puts map[string]struct{}, dels *intervals, er
 		}
 	}
 	return puts, dels, nil
-}
-
-// intervals is a set of keys, as disjoint spans in order. The zero value is empty.
-type intervals struct {
-	tree *btree.BTreeG[ids.Span]
-}
-
-// add adds the keys from start up to end, or just start if end is empty.
-func (s *intervals) add(start, end []byte) {
-	if len(end) == 0 {
-		end = ids.Next(start)
-	}
-	if bytes.Compare(start, end) < 0 {
-		s.insert(ids.Span{Start: start, End: end})
-	}
-}
-
-func (s *intervals) insert(n ids.Span) {
-	if s.tree == nil {
-		s.tree = btree.NewBTreeGOptions(func(a, b ids.Span) bool { return bytes.Compare(a.Start, b.Start) < 0 },
-			btree.Options{Degree: 8, NoLocks: true})
-	}
-	// Swallow what n touches: the span that begins at or before it, and those that begin within it.
-	var touched []ids.Span
-	s.tree.Descend(ids.Span{Start: n.End}, func(o ids.Span) bool {
-		if bytes.Compare(o.End, n.Start) < 0 {
-			return false
-		}
-		touched = append(touched, o)
-		return true
-	})
-	for _, o := range touched {
-		s.tree.Delete(o)
-		if bytes.Compare(o.Start, n.Start) < 0 {
-			n.Start = o.Start
-		}
-		if bytes.Compare(o.End, n.End) > 0 {
-			n.End = o.End
-		}
-	}
-	s.tree.Set(n)
-}
-
-func (s *intervals) addAll(o *intervals) {
-	if o.tree == nil {
-		return
-	}
-	o.tree.Scan(func(n ids.Span) bool {
-		s.insert(n)
-		return true
-	})
-}
-
-func (s *intervals) contain(key string) (found bool) {
-	if s.tree == nil {
-		return false
-	}
-	s.tree.Descend(ids.Span{Start: []byte(key)}, func(o ids.Span) bool {
-		found = key < string(o.End)
-		return false
-	})
-	return found
 }

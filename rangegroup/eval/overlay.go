@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pontoon-kv/pontoon/internal/ordered"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -17,11 +18,11 @@ type evaluator struct {
 	txn    *pb.TxnRequest // nil: the request is a delete
 	named  [][]byte       // see namedWrites
 	writes []Write
-	// newest holds the index of a key's last write once there are more than ownLinear writes; fewer are
-	// searched.
-	newest      map[string]int
+	// newest orders the last write of each key once there are more than ownLinear writes; fewer are searched.
+	newest      ordered.Tree[ownWrite]
 	spanDeletes []SpanDelete
-	ops         int // events so far: one for each write, and for each key of a span delete
+	deleted     intervals // the keys of spanDeletes
+	ops         int       // events so far: one for each write, and for each key of a span delete
 	late        []deferredRange
 	// kept is the size of the keys in the response, and charged what Env.Memory has counted for them.
 	kept, charged int64
@@ -36,7 +37,13 @@ type evaluator struct {
 	}
 }
 
-// ownLinear is the number of own writes up to which a search is cheaper than a map.
+// ownWrite is the position of a key's write in evaluator.writes.
+type ownWrite struct {
+	key   []byte
+	index int
+}
+
+// ownLinear is the number of own writes up to which a search is cheaper than a tree.
 const ownLinear = 16
 
 // revision returns the revision in an operation's response header: the one before the request, until the request has
@@ -60,11 +67,11 @@ func (e *evaluator) write(w Write) {
 	e.writes = append(e.writes, w)
 	switch n := len(e.writes); {
 	case n > ownLinear+1:
-		e.newest[string(w.Key)] = n - 1
+		e.newest.Set(ownWrite{key: w.Key, index: n - 1})
 	case n == ownLinear+1:
-		e.newest = make(map[string]int, 2*n)
+		e.newest = ordered.New(func(a, b ownWrite) bool { return bytes.Compare(a.key, b.key) < 0 })
 		for i := range e.writes {
-			e.newest[string(e.writes[i].Key)] = i
+			e.newest.Set(ownWrite{key: e.writes[i].Key, index: i})
 		}
 	}
 }
@@ -79,8 +86,8 @@ func (e *evaluator) replace(key []byte, prev *storage.Version) {
 // own returns the request's last write of a key, nil if none.
 func (e *evaluator) own(key []byte) *Write {
 	if e.newest != nil {
-		if i, ok := e.newest[string(key)]; ok {
-			return &e.writes[i]
+		if w, ok := e.newest.Get(ownWrite{key: key}); ok {
+			return &e.writes[w.index]
 		}
 		return nil
 	}
@@ -129,7 +136,7 @@ func (e *evaluator) now(etcdKey []byte, withValue bool) (key []byte, v storage.V
 	}
 	if len(e.spanDeletes) > 0 {
 		key = ids.UserKey(etcdKey)
-		if slices.ContainsFunc(e.spanDeletes, func(d SpanDelete) bool { return d.Span.Contains(key) }) {
+		if e.deleted.contain(string(key)) {
 			return key, v, false, nil
 		}
 	}
@@ -169,8 +176,11 @@ func (e *evaluator) scan(span ids.Span, at ids.Revision, q Query, fn func(key []
 	if err := e.env.checkSpan(span); err != nil {
 		return err
 	}
-	own := e.ownIn(span)
-	if len(own) == 0 || at > 0 {
+	var own []*Write
+	if at <= 0 {
+		own = e.ownIn(span)
+	}
+	if len(own) == 0 {
 		return e.stored(span, at, q, fn)
 	}
 	q.Top.Keep = 0 // the own writes may hide the keys that the ranges would select
@@ -205,6 +215,9 @@ func (e *evaluator) scan(span ids.Span, at ids.Revision, q Query, fn func(key []
 
 // ownIn returns the last write of each key in the span, in key order.
 func (e *evaluator) ownIn(span ids.Span) []*Write {
+	if e.newest != nil {
+		return e.newestIn(span)
+	}
 	var own []*Write
 	for i := range e.writes {
 		w := &e.writes[i]
@@ -213,5 +226,18 @@ func (e *evaluator) ownIn(span ids.Span) []*Write {
 		}
 	}
 	slices.SortFunc(own, func(a, b *Write) int { return bytes.Compare(a.Key, b.Key) })
+	return own
+}
+
+// newestIn is ownIn for many writes. It is separate because its results escape to the heap.
+func (e *evaluator) newestIn(span ids.Span) (own []*Write) {
+	writes := e.writes
+	e.newest.Ascend(ownWrite{key: span.Start}, func(w ownWrite) bool {
+		if !span.Contains(w.key) {
+			return false
+		}
+		own = append(own, &writes[w.index])
+		return true
+	})
 	return own
 }

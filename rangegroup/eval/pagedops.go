@@ -76,10 +76,7 @@ func violations(c *pb.Compare) Query {
 // keys become SpanDeletes.
 func (e *evaluator) deletePaged(p *Paged, r *pb.DeleteRangeRequest, resp *pb.DeleteRangeResponse) error {
 	for _, rest := range e.undeleted(ids.UserSpan(r.Key, r.RangeEnd)) {
-		for _, key := range e.namedWrites() {
-			if !rest.Contains(key) {
-				continue
-			}
+		for _, key := range e.namedWrites(rest) {
 			if err := e.deleteGap(p, ids.Span{Start: rest.Start, End: key}, r.PrevKv, resp); err != nil {
 				return err
 			}
@@ -115,8 +112,8 @@ func (e *evaluator) deleteGap(p *Paged, gap ids.Span, prevKV bool, resp *pb.Dele
 	return err
 }
 
-// namedWrites returns the single keys that the request may write, in key order.
-func (e *evaluator) namedWrites() [][]byte {
+// namedWrites returns the single keys of a span that the request may write, in key order.
+func (e *evaluator) namedWrites(span ids.Span) [][]byte {
 	if e.named == nil {
 		e.named = [][]byte{}
 		for _, s := range TxnSpans(e.txn).Writes {
@@ -125,20 +122,16 @@ func (e *evaluator) namedWrites() [][]byte {
 			}
 		}
 		slices.SortFunc(e.named, bytes.Compare)
+		e.named = slices.CompactFunc(e.named, bytes.Equal)
 	}
-	return e.named
+	from, _ := slices.BinarySearchFunc(e.named, span.Start, bytes.Compare)
+	to, _ := slices.BinarySearchFunc(e.named, span.End, bytes.Compare)
+	return e.named[from:to]
 }
 
 // undeleted returns the parts of a span that the request's SpanDeletes have left, in key order.
 func (e *evaluator) undeleted(span ids.Span) (parts []ids.Span) {
-	var deleted []ids.Span
-	for _, d := range e.spanDeletes {
-		if d.Span.Overlaps(span) {
-			deleted = append(deleted, d.Span)
-		}
-	}
-	slices.SortFunc(deleted, func(a, b ids.Span) int { return bytes.Compare(a.Start, b.Start) })
-	for _, d := range deleted {
+	for _, d := range e.deleted.touching(span) {
 		parts = append(parts, ids.Span{Start: span.Start, End: d.Start})
 		span.Start = d.End
 	}

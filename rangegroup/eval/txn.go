@@ -396,6 +396,7 @@ func (e *evaluator) deleteBlindly(r *pb.DeleteRangeRequest, resp *pb.DeleteRange
 func (e *evaluator) deleteSpan(span ids.Span, count int64, resp *pb.DeleteRangeResponse) {
 	if count > 0 {
 		e.spanDeletes = append(e.spanDeletes, SpanDelete{Span: span, Count: count, Op: uint32(e.ops)})
+		e.deleted.insert(span)
 		e.ops += int(count)
 		resp.Deleted += count
 	}
