@@ -2,6 +2,8 @@ package adopt
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"regexp"
@@ -233,6 +235,13 @@ type Record struct {
 	Needs string `json:"NAME,omitempty"`
 
 	created int64 // the create revision, which tells adoptions with the same name apart
+}
+
+// ID identifies the adoption in metrics. They need no authentication, and a name is often that of a tenant. The other
+// inputs keep a reader from confirming a guessed name.
+func (r *Record) ID() string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %d", r.Name, r.created, r.ClusterID))
+	return hex.EncodeToString(sum[:6])
 }
 
 // thisWrite is the StoppedAt of the write that first stores an alarm.

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
@@ -33,6 +34,9 @@ func TestAdoptSnapshot(t *testing.T) {
 	r.says("do not fit the quota", 1, append(start, "--as=/small/", "--yes")...)
 	r.says("No adoptions", 0, "adopt", "status")
 	r.says(`following +5 .*identical at revision`, 0, append(start, "--yes")...)
+	id := regexp.MustCompile(`"id": "(\w+)"`).FindStringSubmatch(r.does(0, "adopt", "status", "-o", "json"))[1]
+	r.says(`\nb +"/b/" +following`, 0, "adopt", "status", id)
+	r.says("lists all", 1, "adopt", "status", id+"0")
 	r.says("other options", 1, append(start, "--as=/c/", "--yes")...)
 	r.says("still following", 1, "adopt", "forget", "b", "--yes")
 	r.says(`"phase": "done"`, 0, "adopt", "cut", "b", "--keep-history=0", "--max-pause=10m", "--yes", "-o", "json")

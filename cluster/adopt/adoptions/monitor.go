@@ -113,12 +113,12 @@ func (m *Monitor) Describe(ch chan<- *prometheus.Desc) {
 func (m *Monitor) Collect(ch chan<- prometheus.Metric) {
 	for _, r := range m.last() {
 		if lag, ok := r.Lag(m.Now()); ok {
-			ch <- prometheus.MustNewConstMetric(lagDesc, prometheus.GaugeValue, lag.Seconds(), r.Name)
+			ch <- prometheus.MustNewConstMetric(lagDesc, prometheus.GaugeValue, lag.Seconds(), r.ID())
 		}
 		behind := 0.0
 		if text, _ := r.Trouble(m.Now()); text != "" {
 			behind = 1
 		}
-		ch <- prometheus.MustNewConstMetric(behindDesc, prometheus.GaugeValue, behind, r.Name)
+		ch <- prometheus.MustNewConstMetric(behindDesc, prometheus.GaugeValue, behind, r.ID())
 	}
 }

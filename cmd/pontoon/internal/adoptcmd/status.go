@@ -3,6 +3,7 @@ package adoptcmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strconv"
@@ -18,9 +19,10 @@ import (
 func newStatusCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
-		Use:               "status [NAME…]",
-		Short:             "Show the progress of adoptions",
-		Long:              "Show how far each adoption has come, how old its copy is, and when it was last compared with its source.",
+		Use:   "status [NAME|ID…]",
+		Short: "Show the progress of adoptions",
+		Long: "Show how far each adoption has come, how old its copy is, and when it was last compared with its source.\n" +
+			"Metrics and alerts identify an adoption by its ID.",
 		Example:           "  pontoon adopt status\n  pontoon adopt status blue -o json",
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, names []string) error {
@@ -49,6 +51,7 @@ type result struct {
 
 type adoption struct {
 	adopt.Spec
+	ID           string      `json:"id"` // its label in metrics
 	Phase        adopt.Phase `json:"phase"`
 	ScannedKeys  int64       `json:"scannedKeys"`
 	TotalKeys    int64       `json:"totalKeys"`
@@ -65,7 +68,7 @@ func describe(ctx context.Context, a *adopt.Adopter, names ...string) (r *result
 	r = &result{Adoptions: []adoption{}}
 	records := make([]adopt.Record, len(names))
 	for i := 0; i < len(names) && err == nil; i++ {
-		records[i], err = a.Get(ctx, names[i])
+		records[i], err = find(ctx, a, names[i])
 	}
 	if len(names) == 0 {
 		if records, err = a.List(ctx); len(records) == 0 {
@@ -76,7 +79,7 @@ func describe(ctx context.Context, a *adopt.Adopter, names ...string) (r *result
 		wait, failed := a.CompactionWait(ctx, &rec, defaultHistory)
 		err = cmp.Or(err, failed)
 		row := adoption{
-			Spec: rec.Spec, Phase: rec.Phase, ScannedKeys: rec.Keys, TotalKeys: rec.Total, Revision: rec.Whole.Source,
+			Spec: rec.Spec, ID: rec.ID(), Phase: rec.Phase, ScannedKeys: rec.Keys, TotalKeys: rec.Total, Revision: rec.Whole.Source,
 			CaughtUp: rec.CaughtUp, IdenticalAt: rec.Compared.Source, Warnings: warnings(&rec, wait),
 		}
 		if text, remedy := rec.Trouble(time.Now()); text != "" {
@@ -88,6 +91,21 @@ func describe(ctx context.Context, a *adopt.Adopter, names ...string) (r *result
 		r.Adoptions = append(r.Adoptions, row)
 	}
 	return r, err
+}
+
+// find returns the adoption with a name, or else with an ID.
+func find(ctx context.Context, a *adopt.Adopter, nameOrID string) (adopt.Record, error) {
+	named, notFound := a.Get(ctx, nameOrID)
+	if !errors.Is(notFound, adopt.ErrNotFound) {
+		return named, notFound
+	}
+	all, err := a.List(ctx)
+	for _, rec := range all {
+		if rec.ID() == nameOrID {
+			return rec, nil
+		}
+	}
+	return adopt.Record{}, cmp.Or(err, notFound)
 }
 
 func warnings(r *adopt.Record, wait time.Duration) (all []string) {

@@ -134,7 +134,7 @@ func TestRedactRandomNames(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		files := [][]byte{r.Log(line), r.Metrics([]byte("m{quota=" + q + "} 1\n"))}
+		files := [][]byte{r.Log(line), r.Metrics([]byte("m{quota=" + q + ",adoption=" + q + "} 1\n"))}
 		for _, m := range []proto.Message{
 			&pontoonpb.SlowRequest{Key: []byte(name), What: name, User: name, Error: "failed at " + q},
 			&pontoonpb.MemoryFlow{Client: name, Prefix: []byte(name)},

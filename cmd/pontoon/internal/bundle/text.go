@@ -24,7 +24,7 @@ var (
 	userinfo = regexp.MustCompile(`[^\s/:@"]+:[^\s/@"]+@`)
 	// label is a label of a metric, and the labels that earlier releases filled with names.
 	label        = regexp.MustCompile(`(\w+)="((?:[^"\\]|\\.)*)"`)
-	privateLabel = regexp.MustCompile(`^(quota|location|place|archive|user|prefix|key)$`)
+	privateLabel = regexp.MustCompile(`^(adoption|quota|location|place|archive|user|prefix|key)$`)
 )
 
 // Text redacts a message. Everything in quotes counts as a key, whatever it looks like. Unquoted words with
