@@ -87,6 +87,7 @@ func TestClusterMigration(t *testing.T) {
 	upgradeWithRollback(c, "0.6.0")
 	upgradeWithRollback(c, "0.7.0")
 	upgradeWithRollback(c, "0.8.0")
+	upgradeWithRollback(c, "0.9.0")
 	upgradeWithRollback(c, "current")
 	c.pools = true
 	pools, _ := c.size(3)
@@ -132,6 +133,7 @@ func TestClusterRenderedUpgrade(t *testing.T) {
 	c.finishUpgrade("0.6.0")
 	c.finishUpgrade("0.7.0")
 	c.finishUpgrade("0.8.0")
+	c.finishUpgrade("0.9.0")
 	c.finishUpgrade("current")
 	c.scale(4)
 	c.awaitBudget(1)
@@ -152,6 +154,7 @@ func TestClusterRenderedMigration(t *testing.T) {
 	c.finishUpgrade("0.6.0")
 	c.finishUpgrade("0.7.0")
 	c.finishUpgrade("0.8.0")
+	c.finishUpgrade("0.9.0")
 	c.finishUpgrade("current")
 	c.api.await("would be lost", "delete", "statefulset/pontoon-a", "--dry-run=server")
 	c.drain("pontoon-a-0", "pontoon-b-0")
