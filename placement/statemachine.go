@@ -320,6 +320,9 @@ func (s stateMachine) applyLocked(
 		if len(records) > 0 && (c.GetRegisterNode() != nil || c.GetAddNode() != nil || c.GetSetNodeState() != nil) {
 			s.membershipChangedLocked(e.GetIndex())
 		}
+		if len(records) > 0 && c.GetFinishUpgrade() != nil {
+			s.log.Info("the cluster has enabled features", zap.Strings("features", s.mu.catalog.InForce()))
+		}
 		if sc, ok := catalog.SequencerCommand(c); ok {
 			lease = sc.Lease
 		}

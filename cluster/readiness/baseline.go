@@ -14,7 +14,7 @@ import (
 
 const (
 	noBaseline       = "the cluster has not finalized an earlier upgrade, so this node serves no clients"
-	noBaselineRemedy = "run `pontoon cluster finish-upgrade` through a node of the previous release, or roll this node back"
+	noBaselineRemedy = "keep it drained, and run `pontoon cluster finish-upgrade` with the --endpoints of the other nodes; or roll it back"
 )
 
 // AwaitBaseline waits until the cluster has the features that request paths assume. It returns false if ctx ends first.

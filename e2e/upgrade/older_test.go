@@ -17,7 +17,7 @@ import (
 )
 
 // remedy is part of the error with which a node rejects a peer that is older than 0.9.0.
-const remedy = "restart all older nodes on the new release; for a rolling upgrade, first take all nodes through each release to 0.9.0"
+const remedy = "for a rolling upgrade, first take all nodes through each release to 0.9.0"
 
 // newestRejected is the newest release that cannot be a peer.
 const newestRejected = checkout.Release9

@@ -29,8 +29,8 @@ func (t *Transport) checkRelease(h *pontoonpb.Hello) error {
 		return nil
 	}
 	return rejection.Errorf(rejection.Other, "node %v runs a release older than 0.9.0, which node %v does not support: "+
-		"restart all older nodes on the new release; for a rolling upgrade, first take all nodes through each release "+
-		"to 0.9.0 and run `pontoon cluster finish-upgrade`", ids.NodeID(h.GetNodeId()), t.cfg.Self)
+		"for a rolling upgrade, first take all nodes through each release to 0.9.0 and run `pontoon cluster finish-upgrade`; "+
+		"or save a snapshot and restart all older nodes on the new release, which cannot be rolled back", ids.NodeID(h.GetNodeId()), t.cfg.Self)
 }
 
 // Outdated returns the incarnation in a node's latest hello if its release was too old, and otherwise 0.

@@ -12,7 +12,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -79,12 +78,9 @@ func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		fmt.Fprintln(out, "Nothing to finalize: all features of this release are already enabled.")
 		return nil
 	}
-	fmt.Fprintf(out, "All nodes run %s.\n", v.versionText())
+	fmt.Fprintf(out, "The nodes run %s.\n", v.versionText())
 	fmt.Fprintf(out, "These features will be enabled: %s.\n", strings.Join(v.Unfinished, ", "))
-	fmt.Fprintln(
-		out,
-		"Afterwards, rollback is no longer possible, except by restoring a backup into a new cluster.",
-	)
+	fmt.Fprintln(out, "Afterwards, you can return to a release that lacks them only by restoring a backup into a new cluster.")
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
@@ -195,8 +191,7 @@ func (v *upgradeView) Print(w io.Writer, output string) error {
 	case len(v.Versions) > 1:
 		fmt.Fprintln(w, "A rolling upgrade is in progress. Rollback is still possible.")
 	case len(v.Unfinished) > 0:
-		fmt.Fprintf(w, "The upgrade is not finalized, so rollback to %s is still possible. "+
-			"Run pontoon cluster finish-upgrade to finalize it.\n", catalog.PreviousRelease)
+		fmt.Fprintln(w, "The upgrade is not finalized. Run pontoon cluster finish-upgrade once you no longer need to roll back.")
 	}
 	return nil
 }
