@@ -41,7 +41,7 @@ type conn struct {
 	r       reader
 	headers *headerDecoder
 	last    uint32 // the greatest stream ID that the client has used
-	recent  *call  // the call of the last HEADERS frame, which usually gets the next DATA frame
+	recent  *call  // the call of the last HEADERS frame, if the reader has not waited since; it usually gets the next DATA frame
 	block   block  // an incomplete header block
 	useless int
 	credit  uint32 // bytes of data that were read, but not yet returned in a WINDOW_UPDATE
@@ -156,6 +156,7 @@ func (c *conn) peek(n int) ([]byte, error) {
 	if len(c.r.unread) >= n {
 		return c.r.peek(n)
 	}
+	c.recent = nil // it may end at its deadline meanwhile, and must not keep its buffer
 	if c.wakes {
 		c.wakes = false
 		c.flushLater() // the reader must not block in a write: the client may itself be blocked writing

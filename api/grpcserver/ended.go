@@ -10,7 +10,7 @@ import (
 
 // This file handles the calls that the server ends while their requests are still arriving.
 
-// interruptedMax bounds interruptedStreams. A late frame for an older stream costs only another reset.
+// interruptedMax bounds interruptedStreams. A frame for an older stream is an error, as for any closed one.
 const interruptedMax = 256
 
 // interruptedStreams are the last streams that the server has reset, or ignored, before their requests had ended. Their

@@ -425,6 +425,9 @@ func (c *conn) abort(s *call, st *status.Status, refuse bool) {
 	s.status = st
 	if refuse && s.headersSent {
 		c.out = appendReset(c.out, s.id, http2.ErrCodeRefusedStream)
+		if !s.requestEnded {
+			c.interrupted.add(s.id)
+		}
 	} else {
 		c.out = c.trailersOf(c.out, s)
 	}
