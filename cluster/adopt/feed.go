@@ -91,7 +91,7 @@ func (f *feed) fill(ctx context.Context, target int64) error {
 			switch needed--; {
 			case !ok:
 				return f.watch.err
-			case resp.CompactRevision != 0:
+			case resp.CompactRevision != 0 && !isEviction(resp):
 				return rpctypes.ErrGRPCCompacted
 			case resp.Canceled && strings.Contains(resp.CancelReason, "permission denied"):
 				return rpctypes.ErrGRPCPermissionDenied
@@ -169,4 +169,10 @@ func (w *watch) requestProgress() {
 	case w.requests <- &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}:
 	default:
 	}
+}
+
+// isEviction reports whether Pontoon has canceled a watcher for lack of memory. It reports that as a compaction, but the
+// history is still there.
+func isEviction(resp *pb.WatchResponse) bool {
+	return strings.Contains(resp.CancelReason, "no memory for more watchers")
 }

@@ -11,7 +11,7 @@ import (
 // and its fan-in, and its catch-up.
 const watcherBytes = 640
 
-// ReasonNoMemory rejects or evicts a watcher.
+// ReasonNoMemory rejects or evicts a watcher. Adoptions match on "no memory for more watchers".
 const ReasonNoMemory = "pontoon: this node has no memory for more watchers: " +
 	"cancel unused watchers, watch a prefix instead of single keys, connect to another node, or raise --memory-limit"
 
@@ -91,6 +91,9 @@ func (st *Stream) firstUnsentLocked(w *Watcher) ids.Revision {
 	first := w.positionLocked() + 1
 	if w.hold != nil && w.hold.lost > 0 {
 		first = min(first, w.hold.lost)
+	}
+	if w.queued == 0 && st.mu.gaps == 0 { // each eviction lengthens the queue, so most must not scan it
+		return max(first, 1)
 	}
 	for it := range st.unsentLocked() {
 		if it.w == w && it.first() > 0 {
