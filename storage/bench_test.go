@@ -180,9 +180,6 @@ func BenchmarkEntry(b *testing.B) {
 	}
 }
 
-//go:fix inline
-func ptr[T any](v T) *T { return new(v) }
-
 // BenchmarkChecksumUpdate measures what the checksum file adds to each sync of the WAL.
 func BenchmarkChecksumUpdate(b *testing.B) {
 	w := must(newSumsWriter(vfs.Default, b.TempDir(), &sums{}, zap.NewNop()))
