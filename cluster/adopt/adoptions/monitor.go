@@ -17,8 +17,10 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
+// KindBehind is the problem of an adoption that needs an operator. Its text and remedy name the adoption.
+const KindBehind = "adoption-behind"
+
 const (
-	kindBehind   = "adoption-behind"
 	pollInterval = 5 * time.Second
 	// seriesMax limits the adoptions that have metrics, and problemsMax those that status names.
 	seriesMax   = 1000
@@ -97,7 +99,7 @@ func (m *Monitor) last() []adopt.Record {
 func (m *Monitor) problems() (all []problem.Problem) {
 	for _, r := range m.last() {
 		if text, remedy := r.Trouble(m.Now()); text != "" && len(all) < problemsMax {
-			all = append(all, problem.Problem{Kind: kindBehind, Text: "adoption " + r.Name + ": " + text, Remedy: remedy})
+			all = append(all, problem.Problem{Kind: KindBehind, Text: "adoption " + r.Name + ": " + text, Remedy: remedy})
 		}
 	}
 	return all

@@ -108,6 +108,22 @@ func TestRedactStructures(t *testing.T) {
 	}
 }
 
+// TestRedactProblems: a problem keeps its text and remedy, unless they name an adoption.
+func TestRedactProblems(t *testing.T) {
+	const text, remedy = "acme has stalled", "restart acme"
+	for kind, want := range map[string]int{"adoption-behind": 0, "node-silent": 2} {
+		for _, m := range []proto.Message{
+			&pontoonpb.OverviewResponse{Problems: []*pontoonpb.Problem{{Kind: kind, Text: text, Remedy: remedy}}},
+			&pontoonpb.NodeProblem{Kind: kind, Text: text, Remedy: remedy},
+		} {
+			got := string(NewRedactor().Message(m))
+			if strings.Count(got, "acme") != want || !strings.Contains(got, kind) {
+				t.Errorf("got %s, want the kind %s, and the name %d times", got, kind, want)
+			}
+		}
+	}
+}
+
 // TestRedactRandomNames puts names of any form into each kind of file.
 func TestRedactRandomNames(t *testing.T) {
 	const canary = "CANARY"

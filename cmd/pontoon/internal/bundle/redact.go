@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/cluster/adopt/adoptions"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -80,7 +81,7 @@ func (r *Redactor) Message(m proto.Message) []byte {
 func (r *Redactor) message(m protoreflect.Message) map[string]any {
 	out := map[string]any{}
 	setting, _ := m.Interface().(*pontoonpb.SettingRecord)
-	_, paused := m.Interface().(*pontoonpb.Paused) // its text repeats the user
+	hasNames := hasUnquotedNames(m.Interface())
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		name := string(f.Name())
 		switch {
@@ -88,7 +89,7 @@ func (r *Redactor) message(m protoreflect.Message) map[string]any {
 			out[name] = r.settingName(setting.Name)
 		case setting != nil && name == "value":
 			out[name] = r.setting(setting)
-		case secrets.MatchString(name), name == worded, paused && name == "text":
+		case secrets.MatchString(name), name == worded, hasNames && (name == "text" || name == "remedy"):
 			out[name] = leftOut
 		case f.IsMap():
 			of := map[string]any{}
@@ -109,6 +110,20 @@ func (r *Redactor) message(m protoreflect.Message) map[string]any {
 		return true
 	})
 	return out
+}
+
+// hasUnquotedNames reports whether the text or remedy of a message names a user or an adoption in a way that Text cannot
+// recognize. An adoption often has the name of its tenant.
+func hasUnquotedNames(m proto.Message) bool {
+	switch m := m.(type) {
+	case *pontoonpb.Paused:
+		return true
+	case *pontoonpb.Problem:
+		return m.Kind == adoptions.KindBehind
+	case *pontoonpb.NodeProblem:
+		return m.Kind == adoptions.KindBehind
+	}
+	return false
 }
 
 func (r *Redactor) scalar(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
