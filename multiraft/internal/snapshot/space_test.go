@@ -31,6 +31,7 @@ func TestOtherSnapshotsHideNoRefusal(t *testing.T) {
 			if err := <-other; err != nil {
 				t.Fatal(err)
 			}
+			synctest.Wait() // the receiver responds before it frees its slot
 		}
 		if cramped := p.cramped(); len(cramped) > 0 {
 			t.Errorf("after one refusal, %v are given up", cramped)
