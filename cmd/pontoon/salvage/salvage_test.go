@@ -272,7 +272,7 @@ func TestAnySubset(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := start(t, 7)
 		// The directory lists a replica that is being added before it has any data.
-		paused := []byte(`{"paused": {"replicas": true, "hot": true, "spread": true}}`)
+		paused := []byte(`{"replicas": 3, "paused": {"replicas": true, "hot": true, "spread": true}}`)
 		if err := c.nodes[0].PutSetting(t.Context(), "balance", paused); err != nil {
 			t.Fatal(err)
 		}
