@@ -134,6 +134,7 @@ func (n *testNode) onDisk(r ids.RangeID) storage.RangeState {
 // TestSlowFollowerNeedsNoSnapshot: the log is kept for a live follower that is further behind than the log
 // usually reaches.
 func TestSlowFollowerNeedsNoSnapshot(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
 		defer c.close()

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
@@ -86,6 +87,7 @@ func (c *refusedReplay) write(entries, bytes int) {
 // TestNewLeaderSparesReserve: a replay may use the reserve when the other follower has failed, but not merely because
 // that one has yet to answer a new leader.
 func TestNewLeaderSparesReserve(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newRefusedReplay(t)
 		c.slowDisk.Store(uint64(c.first.id))

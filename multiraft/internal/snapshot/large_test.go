@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -82,6 +83,7 @@ func (p *pair) cramped() map[ids.RangeID]ids.ReplicaID {
 
 // TestOnlyQuorumMayUseReserve: even that leaves the engine its working space. A refusal says how much is missing.
 func TestOnlyQuorumMayUseReserve(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		working := uint64(p.receiver.env.Engine.IO.WorkingBytes)
@@ -113,6 +115,7 @@ func TestOnlyQuorumMayUseReserve(t *testing.T) {
 
 // TestQuorumSnapshotStopsAtWorkingSpace: other files take the space after the snapshot was admitted.
 func TestQuorumSnapshotStopsAtWorkingSpace(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		working := uint64(p.receiver.env.Engine.IO.WorkingBytes)
@@ -135,6 +138,7 @@ func TestQuorumSnapshotStopsAtWorkingSpace(t *testing.T) {
 
 // TestRefusalFreesGarbage: the engine has less garbage than it would free by itself.
 func TestRefusalFreesGarbage(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		target, random := p.receiver.env.Engine, rand.NewChaCha8([32]byte{})
@@ -198,6 +202,7 @@ func TestRateChangesInFlight(t *testing.T) {
 }
 
 func TestReceiverAdmitsWhatFits(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		const reserve = 5 << 20
 		p := newPair(t)
@@ -236,6 +241,7 @@ func TestReceiverAdmitsWhatFits(t *testing.T) {
 
 // TestStagedSnapshotCrampsNoOther: the space that one snapshot takes for a while is no reason to remove another replica.
 func TestStagedSnapshotCrampsNoOther(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		const reserve = 5 << 20
 		p := newPair(t)
@@ -258,6 +264,7 @@ func TestStagedSnapshotCrampsNoOther(t *testing.T) {
 
 // TestCrampedDuringRetry: an admission is a reason to wait, unless the last admitted snapshot did not fit either.
 func TestCrampedDuringRetry(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	for _, underestimated := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			p, job := newPair(t), Job{Range: 3, Bytes: 2 << 20}
@@ -328,6 +335,7 @@ func TestSilentExport(t *testing.T) {
 
 // TestChunkMustFit: a chunk may be larger than the space that a snapshot leaves on a nearly full disk.
 func TestChunkMustFit(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.free.Store(3 << 20)

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -91,6 +92,7 @@ func TestQuorumOvertakesReplays(t *testing.T) {
 
 // TestEndlessReplayHidesNoRefusal: what does not fit alone waits for the end of another replay, but not forever.
 func TestEndlessReplayHidesNoRefusal(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.free.Store(15 << 20)
@@ -106,6 +108,7 @@ func TestEndlessReplayHidesNoRefusal(t *testing.T) {
 
 // TestReplacementMustFit: a leader is not asked for a snapshot that would be refused too.
 func TestReplacementMustFit(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.free.Store(15 << 20)
@@ -121,6 +124,7 @@ func TestReplacementMustFit(t *testing.T) {
 
 // TestReplayLeavesWorkingSpace: only a replay for quorum begins in the reserve, and none takes the engine's working space.
 func TestReplayLeavesWorkingSpace(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		working := uint64(p.receiver.env.Engine.IO.WorkingBytes)
@@ -141,6 +145,7 @@ func TestReplayLeavesWorkingSpace(t *testing.T) {
 // TestRetryOutlastsDefragmentation: a snapshot fits only while no defragmentation runs, and refusals of another range
 // keep asking for one.
 func TestRetryOutlastsDefragmentation(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		const enough, tooLittle = 15 << 20, 1 << 20
 		p := newPair(t)
@@ -193,6 +198,7 @@ func reserveForDeletion(t *testing.T, e *storage.Engine) {
 
 // TestQuorumTakesDeletionReserve: only a range without quorum may use the space that is reserved for deleting the keys.
 func TestQuorumTakesDeletionReserve(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.free.Store(1 << 30)

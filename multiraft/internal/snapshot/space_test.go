@@ -5,11 +5,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // TestOtherSnapshotsHideNoRefusal: a replica whose snapshot never fits is given up, even if most of its retries have to wait
 // for the snapshots of other ranges. Waiting alone is no reason to give it up.
 func TestOtherSnapshotsHideNoRefusal(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		const reserve = 5 << 20
 		p := newPair(t)
