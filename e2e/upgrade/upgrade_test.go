@@ -63,7 +63,7 @@ func TestMain(m *testing.M) {
 }
 
 // newestWithFewerFeatures is the newest release that lacks one of the features in placement/catalog/features.go.
-const newestWithFewerFeatures = checkout.Release9
+const newestWithFewerFeatures = checkout.Release10
 
 // gainsFeatures reports whether the upgrade has anything to finalize.
 func (c *cluster) gainsFeatures() bool {
