@@ -47,6 +47,8 @@ type Service struct {
 	calls   callQueue
 	present atomic.Bool // mu.voters is not empty; written under mu
 
+	jumpPast ids.Revision // see SetJumpPast
+
 	mu struct {
 		sync.Mutex
 		catalog   *catalog.Catalog
@@ -58,6 +60,7 @@ type Service struct {
 		releasing bool          // set by Release: the sequencer never takes a lease again
 		handing   bool          // the leadership is being transferred: no lease is taken meanwhile
 		keepUntil time.Duration // no transfer before this time, because the last one failed
+		jumpAt    time.Duration // when a due jump may be proposed again
 		holds     map[uint64]holdWatch
 		logged    uint64 // the newest epoch whose start was logged
 		closed    bool
@@ -175,6 +178,9 @@ func (s *Service) load() error {
 	if s.state.Descriptor == nil {
 		s.mu.catalog = catalog.NewLoader().Catalog()
 		return nil
+	}
+	if s.jumpPast, err = loadJumpPast(s.cfg.Engine); err != nil {
+		return err
 	}
 	b, err := loadCatalog(s.cfg.Engine)
 	if err != nil {

@@ -38,7 +38,9 @@ func (s stateMachine) Process(g *multiraft.Group) bool {
 	s.mu.Lock()
 	now := s.cfg.Clock.Now() // read before proposing: the sequencer's lease runs from this time
 	var commands []sequencer.Command
-	if !s.mu.releasing && !s.mu.handing && !s.mu.closed {
+	if s.mu.catalog.JumpIsDue() {
+		commands = s.jumpLocked(now)
+	} else if !s.mu.releasing && !s.mu.handing && !s.mu.closed {
 		s.seq.with(func(m *sequencer.Machine) {
 			commands = append(s.mu.adoptions.skipRevisions(now, s.mu.catalog, m), m.Tick(now)...)
 		})

@@ -8,14 +8,16 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
 const (
-	// BumpDefault is a bump that covers the writes since a backup, whose revisions clients remember. pontoon import
-	// adds 10¹² instead, which also covers the jump of pontoon adopt.
-	BumpDefault = 1_000_000_000
+	// BumpDefault passes every revision that clients have seen; see jump.MeansPast.
+	BumpDefault = jump.Restore
+	// bumpStep is the unit in which a bump grows if it does not pass the last backup.
+	bumpStep = 1_000_000_000
 	// orphanTTL is the time to live in seconds of a lease that a key names and that no backup has. Without a
 	// record, nothing would ever delete the key.
 	orphanTTL = 60
@@ -33,9 +35,10 @@ var _ restore.Indexed = (*History)(nil)
 // Restore prepares the restore of a new cluster from a point for all keys. It checks that the pieces exist, but
 // reads only those that leaseNamespaces needs: each node reads and verifies its own.
 //
-// The cluster begins bump revisions ahead of the point, without history. With bump 0 it keeps its revisions and
-// its history; only the last backup allows that, because clients have seen later revisions than those of
-// others. auth are the users and roles of the new cluster, such as those that Archive.UsersAt returns.
+// The cluster begins bump revisions ahead of the point or, if jump.MeansPast, past all earlier revisions. It has no
+// history. With bump 0 it keeps its revisions and its history; only the last backup allows that, because clients have
+// seen later revisions than those of others.
+// auth are the users and roles of the new cluster, such as those that Archive.UsersAt returns.
 func (a *Archive) Restore(
 	ctx context.Context, p *Point, bump ids.Revision, auth etcdfile.Auth,
 ) (*History, error) {
@@ -50,6 +53,9 @@ func (a *Archive) Restore(
 	h := &History{a: a, point: p}
 	first := firstRevision(p.Revision, last, bump)
 	h.header = restore.Header{Revision: first, Floor: first, Auth: auth, OrphanTTL: orphanTTL}
+	if jump.MeansPast(uint64(bump)) {
+		h.header.Revision, h.header.Floor, h.header.JumpPast = p.Revision, p.Revision, last
+	}
 	if bump == 0 {
 		if p.Revision != last {
 			return nil, fmt.Errorf("revisions can be kept only from the last backup, at %d: clients have "+
@@ -119,7 +125,7 @@ const revisionMax = 1 << 62
 func firstRevision(at, last, bump ids.Revision) ids.Revision {
 	first := at + bump
 	if short := last + bump/2 - first; short > 0 || short == 0 && last > at {
-		first += (short/BumpDefault + 1) * BumpDefault
+		first += (short/bumpStep + 1) * bumpStep
 	}
 	return first
 }

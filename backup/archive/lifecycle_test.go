@@ -276,6 +276,9 @@ func (l *lifecycle) twin() error {
 		h, err := l.reader.Restore(l.ctx, p, ids.Revision(l.dice.IntN(2)*BumpDefault), usersAt(0))
 		if err == nil {
 			twin.at = h.Header().Revision
+			if last := h.Header().JumpPast; last > 0 {
+				twin.at = last + BumpDefault
+			}
 			l.count["restored twins"]++
 		} else if !l.lost {
 			return err

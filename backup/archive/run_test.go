@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math/rand/v2"
 	"reflect"
 	"strings"
 	"testing"
@@ -288,12 +289,24 @@ func TestRestoreIsRepeatable(t *testing.T) {
 
 func TestFirstRevisionIsAboveTheArchive(t *testing.T) {
 	for _, tc := range []struct{ at, last, bump, want ids.Revision }{
-		{10, 10, 0, 10}, {10, 10, 1, 11}, {10, 11, 1, 11 + BumpDefault}, {10, 10, BumpDefault, 10 + BumpDefault},
-		{10, 4e8, BumpDefault, 10 + BumpDefault}, {10, 3e9, BumpDefault, 10 + 4*BumpDefault},
+		{10, 10, 0, 10}, {10, 10, 1, 11}, {10, 11, 1, 11 + bumpStep}, {10, 10, bumpStep, 10 + bumpStep},
+		{10, 4e8, bumpStep, 10 + bumpStep}, {10, 3e9, bumpStep, 10 + 4*bumpStep},
 	} {
 		if got := firstRevision(tc.at, tc.last, tc.bump); got != tc.want {
 			t.Errorf("%+v: got %d", tc, got)
 		}
+	}
+}
+
+// TestRestoreJumpsPastTheArchive: the last backup may be above the line, although the restore point is below it.
+func TestRestoreJumpsPastTheArchive(t *testing.T) {
+	c, last := randomChain(t, 1, rand.New(rand.NewPCG(1, 3)), 10)
+	at := last.Revision - 1
+	if h := prepare(t, c.a, at, BumpDefault).Header(); h.Revision != at || h.Floor != at || h.JumpPast != last.Revision {
+		t.Errorf("got revision %d, floor %d and a jump past %d; want %d, %[4]d and %d", h.Revision, h.Floor, h.JumpPast, at, last.Revision)
+	}
+	if h := prepare(t, c.a, at, 1e12+1).Header(); h.Revision != at+1e12+1 || h.JumpPast != 0 {
+		t.Errorf("an exact bump gives revision %d and a jump past %d", h.Revision, h.JumpPast)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -18,7 +19,7 @@ import (
 type EtcdOptions struct {
 	// SkipHashCheck reads a snapshot file without a checksum, or with a wrong one.
 	SkipHashCheck bool
-	// BumpRevision is added to the revision. MarkCompacted makes the result the compaction floor, so that
+	// BumpRevision is added to the revision, unless jump.MeansPast. MarkCompacted makes the result the compaction floor, so that
 	// watchers which know later revisions than the file start anew. etcdutl knows only both or none.
 	BumpRevision  uint64
 	MarkCompacted bool
@@ -206,7 +207,12 @@ func (opt *EtcdOptions) Apply(h Header) (Header, error) {
 		return h, fmt.Errorf("--bump-revision: %d is too large for a store at revision %d",
 			opt.BumpRevision, h.Revision)
 	}
-	if h.Revision += ids.Revision(opt.BumpRevision); opt.MarkCompacted {
+	if jump.MeansPast(opt.BumpRevision) {
+		h.JumpPast = h.Revision
+	} else {
+		h.Revision += ids.Revision(opt.BumpRevision)
+	}
+	if opt.MarkCompacted {
 		h.Floor = h.Revision
 	}
 	id := binary.BigEndian.AppendUint64(h.ID[:], opt.BumpRevision)

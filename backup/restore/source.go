@@ -51,8 +51,11 @@ type Header struct {
 	// Revision is that of the restored cluster; its first write gets the next one. Floor is the compaction
 	// floor; 0: nothing was compacted. Floor is never above Revision.
 	Revision, Floor ids.Revision
-	Leases          []Lease // in any order
-	Auth            etcdfile.Auth
+	// JumpPast, unless it is 0, is the highest revision that the source knows. The cluster then jumps past it and compacts
+	// before it serves (see package jump). It is the one field that can differ between nodes, so ID does not cover it.
+	JumpPast ids.Revision `json:",omitempty"`
+	Leases   []Lease      // in any order
+	Auth     etcdfile.Auth
 	// OrphanTTL is the time to live of a lease that a live key names and that Leases lacks. 0: there is no such
 	// lease, and the key never expires.
 	OrphanTTL int64 `json:",omitempty"`

@@ -43,11 +43,11 @@ func (r *Record) BaseAtCut() int64 {
 
 // JumpWarning says what a jump to a revision means for the destination's backups.
 func JumpWarning(base int64) string {
-	text := fmt.Sprintf("This cluster's revision will skip to %d, which cannot be undone.\n", base)
-	if bump := jump.BumpPast(base); bump > jump.Restore {
-		return text + fmt.Sprintf("Warning: take a new backup afterwards. Restoring an older one needs --bump-revision %d.", bump)
+	text := fmt.Sprintf("This cluster's revision will skip to %d, which cannot be undone.", base)
+	if restoresPass := base+jump.Adoption < jump.Past(0, time.Now()); restoresPass {
+		return text
 	}
-	return text + fmt.Sprintf("Restoring an older snapshot file needs --bump-revision %d.", int64(jump.Restore))
+	return text + fmt.Sprintf("\nWarning: take a new backup afterwards. Restoring an older one needs --bump-revision %d.", jump.BumpPast(base))
 }
 
 // rebase moves a complete copy above BaseAtCut, by putting its keys again. That waits for the cut, because two clusters

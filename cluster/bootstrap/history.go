@@ -28,6 +28,8 @@ type History struct {
 	ID       []byte       `json:"id"` // see restore.Header
 	Revision ids.Revision `json:"revision"`
 	Floor    ids.Revision `json:"floor"`
+	// JumpPast is as in restore.Header. The layout covers whether it is set, but not its value, which can differ between nodes.
+	JumpPast ids.Revision `json:"jump_past,omitempty"`
 	// Term is the initial term of the placement group. It differs between nodes, so the cluster ID does not cover it.
 	Term      uint64   `json:"term,omitempty"`
 	Cuts      [][]byte `json:"cuts"` // user keys at which ranges begin, except the first range
@@ -68,9 +70,23 @@ func (h *History) share(i int) int {
 	return h.Shares[i]
 }
 
-// sharesLayout marks the layout of an import with shares. Earlier releases would assume other nodes for its
-// ranges; because they compute another layout, they reject the import instead.
-const sharesLayout = 1 << 32
+// These bits mark the layout of an import that earlier releases would misread. Because they compute another layout, they
+// reject the import instead.
+const (
+	sharesLayout = 1 << 32 // they would assume other nodes for its ranges
+	jumpLayout   = 1 << 33 // they would repeat revisions
+)
+
+// layoutMarks returns the bits that the history adds to a layout. h may be nil.
+func (h *History) layoutMarks() (marks uint64) {
+	if h != nil && h.Shares != nil {
+		marks |= sharesLayout
+	}
+	if h != nil && h.JumpPast > 0 {
+		marks |= jumpLayout
+	}
+	return marks
+}
 
 // HistoryName is the node-local value that has the History as JSON.
 const HistoryName = "imported"
@@ -151,6 +167,12 @@ func (h *History) initPlacement(e *storage.Engine, pb placement.Bootstrap) error
 			CompactTenant: &pontoonpb.TenantFloor{Prefix: f.Prefix, Revision: int64(floor)},
 		}})
 	}
+	if h.JumpPast > 0 {
+		if err := placement.SetJumpPast(e, h.JumpPast); err != nil {
+			return err
+		}
+		commands = append(commands, catalog.EncodeSequencer(catalog.RequireJump()))
+	}
 	for _, c := range commands {
 		if r, _ := k.Apply(c); r.Err != nil {
 			return r.Err
@@ -179,9 +201,7 @@ func (h *History) Check(c *Config, p *Plan) error {
 
 // Finish completes the record of an import whose ranges were placed by p, and returns the final plan.
 func (h *History) Finish(c *Config, p *Plan) (*Plan, error) {
-	if h.Layout = p.Layout; h.Shares != nil {
-		h.Layout |= sharesLayout
-	}
+	h.Layout = p.Layout | h.layoutMarks()
 	final, err := NewPlan(c, h)
 	if err == nil {
 		h.ClusterID = final.ClusterID

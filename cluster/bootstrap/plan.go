@@ -130,9 +130,7 @@ func (p *Plan) setLayout(factor int) error {
 	if factor != 0 || voters != p.voters || placementVoters != p.placementVoters {
 		p.Layout = uint64(factor<<16 | voters<<8 | placementVoters)
 	}
-	if p.history != nil && p.history.Shares != nil {
-		p.Layout |= sharesLayout
-	}
+	p.Layout |= p.history.layoutMarks()
 	p.factor, p.voters, p.placementVoters = factor, voters, placementVoters
 	return nil
 }

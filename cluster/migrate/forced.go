@@ -4,22 +4,11 @@ import (
 	"errors"
 	"path/filepath"
 
-	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cluster/recovery"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
-
-// lastWriteOf returns a revision up to which a member's snapshot has the writes of its cluster. The snapshot's own revision
-// does not tell, because it skips ahead. So does its floor after a rewind.
-func lastWriteOf(s *backup.Snapshot) ids.Revision {
-	last := max(s.LastWrite, 1)
-	if s.Floor < s.Revision {
-		last = max(last, s.Floor)
-	}
-	return last
-}
 
 // withSettings is a source with other settings.
 type withSettings struct {

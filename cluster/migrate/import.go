@@ -64,7 +64,7 @@ func (t *Target) Import(
 				return nil, nil, err
 			}
 			record := &bootstrap.History{
-				ID: h.ID[:], Revision: h.Revision, Floor: h.Floor, Cuts: r.Cuts, Auth: h.Auth,
+				ID: h.ID[:], Revision: h.Revision, Floor: h.Floor, JumpPast: h.JumpPast, Cuts: r.Cuts, Auth: h.Auth,
 				Settings: settings, Inherited: inherited, Shares: r.Shares, Term: termAfter(inherited),
 			}
 			final, err := record.Finish(&t.Config, plan)

@@ -155,7 +155,8 @@ func (d *DataDir) hasPeers() (id bootstrap.Identity, others bool, err error) {
 	return id, others || id.Removed || len(id.Peers) > 1 || len(id.Peers) == 0 && len(id.Members) > 1, nil
 }
 
-// salvageOwn writes a snapshot of the stopped node's data to a file in staging. lastWrite is as for lastWriteOf.
+// salvageOwn writes a snapshot of the stopped node's data to a file in staging. It has the cluster's writes up to
+// lastWrite. Its own revision does not tell that, because it skips ahead.
 func (d *DataDir) salvageOwn(ctx context.Context, staging string) (file string, lastWrite ids.Revision, err error) {
 	// Salvage copies a whole directory, and does not work inside it. So it gets one with only the engines.
 	source := filepath.Join(staging, "source")
@@ -168,7 +169,7 @@ func (d *DataDir) salvageOwn(ctx context.Context, staging string) (file string, 
 	}
 	file = filepath.Join(staging, "snapshot.db")
 	err = d.Salvage(ctx, source, filepath.Join(staging, "scratch"), d.Logger, nil, func(s *backup.Snapshot) error {
-		lastWrite = lastWriteOf(s)
+		lastWrite = max(s.LastWrite, 1)
 		f, err := os.OpenFile(file, os.O_CREATE|os.O_WRONLY, 0o600)
 		if err != nil {
 			return err

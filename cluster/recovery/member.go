@@ -346,7 +346,7 @@ func (s *Service) rewrite(ctx context.Context, req *request, resp *response) err
 		case err != nil:
 		case id == ids.PlacementRange:
 			err = c.Placement.Reopen(c.PlacementGroups, func() error {
-				return rebuildPlacement(c.Meta, r, t.Rebuilt, req.Seen)
+				return rebuildPlacement(c.Meta, r, t.Rebuilt, req.Seen, c.Wall.Now())
 			})
 		case req.Step == stepReplay:
 			wanted[id] = r.Last.Index

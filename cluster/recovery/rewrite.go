@@ -16,13 +16,12 @@ import (
 )
 
 // The lost replicas may have been ahead of the survivor, and other nodes remember the numbers that they used:
-// the sequencer their terms, routers their generations, feeds their log indexes, clients their revisions. So
-// a rebuild skips far more of each than a survivor can lag behind.
+// the sequencer their terms, routers their generations, feeds their log indexes. So a rebuild skips far more of each than
+// a survivor can lag behind. For the revisions, see package jump.
 const (
-	skip         = jump.Rebuild // terms, generations, epochs, range ids, versions of settings
-	replicaSkip  = 1 << 10
-	indexSkip    = 1 << 32
-	RevisionSkip = jump.Restore
+	skip        = jump.Rebuild // terms, generations, epochs, range ids, versions of settings
+	replicaSkip = 1 << 10
+	indexSkip   = 1 << 32
 )
 
 // Rebuilds returns how many recoveries have rebuilt a range.
@@ -72,7 +71,7 @@ func Rebuild(e *storage.Engine, r *Replica, d *ids.Descriptor, floor ids.Revisio
 }
 
 // rebuildPlacement is Rebuild for the placement group. seen has the highest counters that any node knows.
-func rebuildPlacement(e *storage.Engine, r *Replica, d *ids.Descriptor, seen catalog.Counters) error {
+func rebuildPlacement(e *storage.Engine, r *Replica, d *ids.Descriptor, seen catalog.Counters, now time.Time) error {
 	s, err := unchanged(e, r)
 	if err != nil {
 		return err
@@ -82,8 +81,9 @@ func rebuildPlacement(e *storage.Engine, r *Replica, d *ids.Descriptor, seen cat
 		return err
 	}
 	own := k.Counters()
+	revision := jump.Past(int64(max(own.Revision, seen.Revision)), now)
 	records = append(records, k.Advance(catalog.Counters{
-		Epoch: own.Epoch + skip, Revision: max(own.Revision, seen.Revision) + RevisionSkip, Floor: seen.Floor,
+		Epoch: own.Epoch + skip, Revision: ids.Revision(revision), Floor: seen.Floor,
 		NextRange: max(own.NextRange, seen.NextRange) + skip, Settings: own.Settings + skip,
 	})...)
 	listed := *d

@@ -71,6 +71,8 @@ func TestSnapshotFileCommands(t *testing.T) {
 	}
 	try(`{"hash":3126016863,"revision":11,"totalKey":4,"totalSize":20480,"version":"3.6.0"}`, 0, "status", file, "-w", "json")
 	try("thenextrevisionis112", 0, "restore", file, "--data-dir", t.TempDir(), "--bump-revision=100", "--mark-compacted")
+	try("therevisionwillskipto", 0, "restore", file, "--data-dir", t.TempDir(), "--bump-revision=1000000000", "--mark-compacted")
+	try("withetcdutlnow,pass--bump-revision", 0, "status", file)
 	try("etcd3.6,revisions", 0, "restore", file, "--data-dir", t.TempDir())
 	try("Thenstarteachwithpontoonserver", 0, "restore", file, "--data-dir", t.TempDir())
 	data, err := os.ReadFile(file)

@@ -56,10 +56,15 @@ func (p pastLife) Versions(_ context.Context, fn func(*restore.Version) error) e
 
 // importPast returns the disk of a node. The first three have a past life.
 func importPast(t *testing.T, i int, p pastLife) *vfs.MemFS {
-	fs := vfs.NewCrashableMem()
 	if i > 3 {
-		return fs
+		return vfs.NewCrashableMem()
 	}
+	return importOn(t, i, p, [][]byte{[]byte(p.key(p.keys / 3)), []byte(p.key(p.keys / 2))})
+}
+
+// importOn returns the disk of one of three nodes after an import.
+func importOn(t *testing.T, i int, from restore.Source, splits [][]byte) *vfs.MemFS {
+	fs := vfs.NewCrashableMem()
 	cfg := node.Default()
 	for k := 1; k <= 3; k++ {
 		m := node.Member{Name: fmt.Sprintf("n%d", k), PeerURLs: []string{peerURL(k)}}
@@ -67,8 +72,8 @@ func importPast(t *testing.T, i int, p pastLife) *vfs.MemFS {
 	}
 	cfg.Name, cfg.DataDir = fmt.Sprintf("n%d", i), fmt.Sprintf("/n%d", i)
 	cfg.AdvertisePeerURLs, cfg.FS = parseURL(peerURL(i)), fs
-	cfg.InitialSplits = [][]byte{[]byte(p.key(p.keys / 3)), []byte(p.key(p.keys / 2))}
-	if _, err := node.Import(t.Context(), &cfg, p, nil); err != nil {
+	cfg.InitialSplits = splits
+	if _, err := node.Import(t.Context(), &cfg, from, nil); err != nil {
 		t.Fatal(err)
 	}
 	return fs

@@ -47,6 +47,9 @@ func TestSwarm(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+			if seed%2 == 0 { // the others recover as with a wrong clock
+				sleepUntilTheLineRuns()
+			}
 			s.run(t)
 		})
 		if t.Failed() || time.Now().After(end) {

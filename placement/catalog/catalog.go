@@ -235,8 +235,12 @@ func (k *Catalog) Apply(c *pontoonpb.PlacementCommand) (Result, []Record) {
 }
 
 func (k *Catalog) sequence(c sequencer.Command) []Record {
+	jumps := k.JumpIsDue() && c.Ceiling != nil
 	if !k.sequencer.Apply(c) {
 		return nil
+	}
+	if jumps {
+		return k.completeJump()
 	}
 	return []Record{k.sequencerRecord()}
 }

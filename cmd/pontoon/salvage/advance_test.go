@@ -66,11 +66,11 @@ func (c *cluster) lastLeft() *images {
 	return &images{Options{FS: c.crash(), Dirs: []string{dirOf(len(c.nodes) - 1)}}}
 }
 
-// checkNothingLost fails unless the file has all writes, with their history.
+// checkNothingLost fails unless the file has all writes. A minority cannot know that, so the file must still skip ahead.
 func (o *oracle) checkNothingLost(t *testing.T, m *images) {
 	t.Helper()
 	s := m.salvage(t)
-	if want, last := o.at(0); s.Rewound != nil || !maps.Equal(s.keys, want) || int64(s.content.Finished) > last {
+	if want, last := o.at(0); s.Rewound != nil || !maps.Equal(s.keys, want) || int64(s.content.Finished) <= last {
 		t.Errorf("%+v\n got %v\nwant %v", s.Rewound, s.keys, want)
 	}
 }

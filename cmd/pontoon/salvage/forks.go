@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cluster/recovery"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -166,7 +167,8 @@ func (h *history) compare(other *history) (d difference, err error) {
 		case rebuilt && found == vanished && w.Revision == h.newest:
 			// A recovery compacts, and then skips revisions. A write that it has given up is newer than all that it has kept.
 			var later bool
-			later, err = other.hasWriteIn(w.Revision-1, w.Revision+recovery.RevisionSkip/2)
+			gap := ids.Revision(jump.LeastGap(int64(w.Revision)))
+			later, err = other.hasWriteIn(w.Revision-1, w.Revision+gap)
 			d.givenUp = d.givenUp || !later
 		}
 		if err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcddir"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile/saved"
-	"github.com/pontoon-kv/pontoon/cluster/recovery"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -74,7 +74,8 @@ func (*pastState) Locate(_ context.Context, span ids.Span) ([]*ids.Descriptor, e
 
 // Confirm skips ahead and compacts, so that clients which have seen the dropped writes have to list again.
 func (p *pastState) Confirm(context.Context) (current, floor ids.Revision, err error) {
-	current = max(p.rewound.Newest, p.v.catalog.Counters().Revision) + recovery.RevisionSkip
+	last := max(p.rewound.Newest, p.v.catalog.Counters().Revision)
+	current = ids.Revision(jump.Past(int64(last), time.Now()))
 	return current, current, nil
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cluster/recovery"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -170,8 +171,9 @@ func (c *copied) apply(ctx context.Context, targets map[ids.RangeID]uint64) (err
 
 // rebuild turns the copies into a cluster in which each range has one replica. The first copy gets a new
 // placement group, and an empty range for each gap. The new catalog has no settings, so that the copies run no
-// scheduled backups. It keeps the decisions, from which the copies resolve their locks.
-func (v *survivors) rebuild() error {
+// scheduled backups. It keeps the decisions, from which the copies resolve their locks. With skipAhead, the cluster
+// jumps past the revisions that clients may have seen, and compacts.
+func (v *survivors) rebuild(skipAhead bool) error {
 	home, counters := v.copies[0], v.catalog.Counters()
 	boot := placement.Bootstrap{Auth: v.users}
 	keep := map[ids.RangeID]ids.NodeID{}
@@ -184,6 +186,10 @@ func (v *survivors) rebuild() error {
 		keep[r.ID], boot.Ranges = s.Node, append(boot.Ranges, d)
 		counters.Floor = max(counters.Floor, s.GCFloor)
 		counters.Revision = max(counters.Revision, s.MaxRevision, s.GCFloor)
+	}
+	if skipAhead {
+		counters.Revision = ids.Revision(jump.Past(int64(counters.Revision), time.Now()))
+		counters.Floor = counters.Revision
 	}
 	if counters.Floor == 0 {
 		counters.Floor = catalog.NoFloor

@@ -91,7 +91,7 @@ func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err
 	if past != nil {
 		return past.save(ctx, &o, use)
 	}
-	err = v.rebuild()
+	err = v.rebuild(s.mayLackRevisions())
 	for _, c := range copies {
 		err = errors.Join(err, c.close())
 	}
@@ -149,6 +149,8 @@ func (o *Options) run(ctx context.Context, v *survivors, use func(*backup.Snapsh
 	}
 	return service.Snapshot(ctx, backup.Options{Progress: progress}, func(snap *backup.Snapshot) error {
 		idle.Stop()
+		// The file may not show the last write, if that was a deletion. Later revisions are those of the copies' own cluster.
+		snap.LastWrite = max(v.newestSaved(), v.catalog.Floor())
 		return use(snap)
 	})
 }

@@ -54,6 +54,9 @@ type Survey struct {
 	refusal error // why no state of one revision is saved
 }
 
+// mayLackRevisions reports whether clients may have seen revisions that the directories know nothing of.
+func (s *Survey) mayLackRevisions() bool { return !s.Placement.Whole() || s.Mixed != "" }
+
 // survivors are the replicas in the copies.
 type survivors struct {
 	copies    []*copied

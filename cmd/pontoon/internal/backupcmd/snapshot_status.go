@@ -7,10 +7,12 @@ import (
 	"hash/crc32"
 	"io"
 	"os"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/spf13/cobra"
 )
@@ -21,7 +23,7 @@ func newSnapshotStatusCommand() *cobra.Command {
 		Use:   "status FILE",
 		Short: "Verify a snapshot file and show its hash, revision and size",
 		Long: `Read an entire snapshot file and fail if it is corrupt. The values and JSON field names match those of
-etcdutl snapshot status.`,
+etcdutl snapshot status. It also prints the bump with which etcdutl passes all revisions that clients have seen.`,
 		Example: `  pontoon snapshot status backup.db -o json`,
 		Args:    cli.OneArg("the snapshot file"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -32,7 +34,12 @@ etcdutl snapshot status.`,
 			if err != nil {
 				return fmt.Errorf("failed to verify %s: %w", args[0], err)
 			}
-			return o.Write(cmd.OutOrStdout(), cmd.ErrOrStderr(), s)
+			if err := o.Write(cmd.OutOrStdout(), cmd.ErrOrStderr(), s); err != nil || !o.IsTable() {
+				return err
+			}
+			bump := jump.Past(s.Revision, time.Now()) - s.Revision
+			fmt.Fprintf(cmd.ErrOrStderr(), "To restore it with etcdutl now, pass --bump-revision %d --mark-compacted.\n", bump)
+			return nil
 		},
 	}
 	o.RegisterOutput(cmd)

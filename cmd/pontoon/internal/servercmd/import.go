@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -48,7 +49,8 @@ func (o *serverOptions) importFlags(fs *pflag.FlagSet) {
 	fs.Var(&i.past.usersFrom, "import-users-from", backupcmd.UsersFromHelp)
 	fs.BoolVar(&i.SkipHashCheck, "skip-hash-check", false,
 		"import a snapshot even if its checksum is missing or wrong")
-	fs.Uint64Var(&i.BumpRevision, "bump-revision", 0, "number of revisions to add to the snapshot's latest revision")
+	fs.Uint64Var(&i.BumpRevision, "bump-revision", 0,
+		"number of revisions to add to the snapshot's; from 1000000000 to 1000000000000, it passes all that clients have seen")
 	fs.BoolVar(&i.MarkCompacted, "mark-compacted", false,
 		"mark the history as compacted, so that watchers resynchronize (required with --bump-revision)")
 	fs.BoolVar(&i.WithoutAuth, "without-auth", false,
@@ -244,9 +246,13 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 		return interrupted(ctx, err)
 	}
 	h := from.Header()
-	fmt.Fprintf(out, "%s, %s, %s, %s; the next revision is %d (%s)\n",
+	next := fmt.Sprintf("the next revision is %d", h.Revision+1)
+	if h.JumpPast > 0 {
+		next = fmt.Sprintf("the revision will skip to %d or later", jump.Past(int64(h.JumpPast), time.Now()))
+	}
+	fmt.Fprintf(out, "%s, %s, %s, %s; %s (%s)\n",
 		humanize.Count(int(result.Keys), "key"), humanize.Count(int(result.Versions), "version"),
-		humanize.Count(int(result.Leases), "lease"), humanize.Count(len(result.Cuts)+1, "range"), h.Revision+1,
+		humanize.Count(int(result.Leases), "lease"), humanize.Count(len(result.Cuts)+1, "range"), next,
 		humanize.Duration(time.Since(began)))
 	if result.Shares != nil {
 		fmt.Fprintf(out, "This node has %d of the key ranges, and has counted only their keys and versions.\n", result.Local)

@@ -14,7 +14,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/spf13/pflag"
@@ -146,7 +145,7 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	} else if settings, err = s.restoreSettings(ctx, a, p, o.past.usersFrom, server.cfg.Replicas); err != nil {
 		return nil, err
 	}
-	bump := ids.Revision(jump.Restore)
+	bump := ids.Revision(archive.BumpDefault)
 	if o.BumpRevision > 0 {
 		bump = ids.Revision(o.BumpRevision)
 	}
