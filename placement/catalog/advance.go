@@ -22,6 +22,9 @@ func (k *Catalog) Counters() Counters {
 // Advance raises the counters to at least the given values, ends the sequencer's epoch, and returns the
 // changed records. It bypasses the log, so it is only for a stopped replica that becomes the group's only one.
 func (k *Catalog) Advance(to Counters) []Record {
+	if k.JumpIsDue() { // ending the epoch replaces the jump, and so must compact too
+		to.Floor = max(to.Floor, to.Revision)
+	}
 	s := &k.sequencer
 	s.Epoch, s.Ceiling, s.Released = max(s.Epoch, to.Epoch), max(s.Ceiling, to.Revision), true
 	k.floor, k.nextRange = max(k.floor, to.Floor), max(k.nextRange, to.NextRange)

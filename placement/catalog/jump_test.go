@@ -27,6 +27,20 @@ func TestJump(t *testing.T) {
 	step(JumpTo(700), false, 500, 500)
 }
 
+// TestRecoveryCompletesJump: a recovery may rebuild the group from a replica that has not applied the jump.
+func TestRecoveryCompletesJump(t *testing.T) {
+	for _, due := range []bool{true, false} {
+		k := New(Bootstrap{})
+		if due {
+			k.Apply(EncodeSequencer(RequireJump()))
+		}
+		k.Advance(Counters{Epoch: 100, Revision: 500})
+		if compacted := k.Floor() == 500; compacted != due || k.JumpIsDue() {
+			t.Errorf("with a due jump (%v), the floor is %d, and the jump is still due: %v", due, k.Floor(), k.JumpIsDue())
+		}
+	}
+}
+
 // TestSecondEpochIsNoJump: without an import, a sequencer holds the epoch that a jump would use.
 func TestSecondEpochIsNoJump(t *testing.T) {
 	k := New(Bootstrap{})

@@ -167,7 +167,7 @@ func (h *history) compare(other *history) (d difference, err error) {
 		case rebuilt && found == vanished && w.Revision == h.newest:
 			// A recovery compacts, and then skips revisions. A write that it has given up is newer than all that it has kept.
 			var later bool
-			gap := ids.Revision(jump.LeastGap(int64(w.Revision)))
+			gap := ids.Revision(jump.LeastGap(int64(w.Revision), int64(other.newest)))
 			later, err = other.hasWriteIn(w.Revision-1, w.Revision+gap)
 			d.givenUp = d.givenUp || !later
 		}

@@ -23,6 +23,8 @@ func memberOptions(dir, scratch string, log *zap.Logger, progress func(int64)) O
 			return err
 		}
 		switch r := s.Rewound; {
+		case r == nil && s.SkipsAhead:
+			log.Warn("kept all writes of this member, but not their history; watchers will relist")
 		case r == nil:
 		case r.Dropped == 0:
 			log.Warn("kept all writes of this member, but not their history; watchers will relist",

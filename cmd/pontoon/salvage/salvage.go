@@ -91,7 +91,7 @@ func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err
 	if past != nil {
 		return past.save(ctx, &o, use)
 	}
-	err = v.rebuild(s.mayLackRevisions())
+	err = v.rebuild(s.SkipsAhead)
 	for _, c := range copies {
 		err = errors.Join(err, c.close())
 	}

@@ -45,6 +45,9 @@ type Survey struct {
 	Mixed string
 	// Caveats are further reasons why a Whole range may lack acknowledged writes.
 	Caveats []string
+	// SkipsAhead says that clients may have seen revisions of which the directories know nothing. The file then jumps past
+	// them, and has no history. So does every file that is rewound.
+	SkipsAhead bool
 	// Rewound is set if the keys are saved as they were at one revision.
 	Rewound *Rewound
 	// InDoubt are the batches of transactions that may be saved in part, because the placement group may have lost their
@@ -53,9 +56,6 @@ type Survey struct {
 
 	refusal error // why no state of one revision is saved
 }
-
-// mayLackRevisions reports whether clients may have seen revisions that the directories know nothing of.
-func (s *Survey) mayLackRevisions() bool { return !s.Placement.Whole() || s.Mixed != "" }
 
 // survivors are the replicas in the copies.
 type survivors struct {
@@ -127,6 +127,7 @@ func (v *survivors) survey() (*Survey, error) {
 	} else {
 		s.Placement = v.count(v.plan.Placement)
 	}
+	s.SkipsAhead = !s.Placement.Whole() || s.Mixed != "" || v.catalog.JumpIsDue()
 	return s, nil
 }
 

@@ -39,14 +39,15 @@ func Past(last int64, now time.Time) int64 {
 // do not know the right one. Added to a revision on the line, it would cross the line, and defeat the next recovery.
 func MeansPast(bump uint64) bool { return customaryBump <= bump && bump <= Restore }
 
-// LeastGap returns a number of revisions that a recovery skips at least, if its cluster had reached a revision. One that has
-// been recovered before is near the line, so its next jump is only as long as the time between the two recoveries.
-func LeastGap(revision int64) int64 {
+// LeastGap estimates how many revisions a recovery has skipped at least, between two revisions of a cluster. The first
+// recovery skips far. Later ones start near the line, so they skip only the time since the previous one. That is usually
+// still most of the distance, because clusters write far more slowly than the line rises.
+func LeastGap(from, to int64) int64 {
 	const secondsBetweenRecoveries = 10
-	if revision < Restore {
+	if from < Restore {
 		return Restore / 2
 	}
-	return secondsBetweenRecoveries * perSecond
+	return min(max((to-from)/2, secondsBetweenRecoveries*perSecond), Restore/2)
 }
 
 // Base returns the revision at which the copy of a source begins. It is rounded, so that later adoptions usually need

@@ -34,3 +34,17 @@ func TestMeansPast(t *testing.T) {
 		}
 	}
 }
+
+// TestLeastGap: the gap must end before a recovery's revision, and must include the writes that preceded the recovery.
+func TestLeastGap(t *testing.T) {
+	first := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	for _, between := range []time.Duration{time.Minute, time.Hour, 1000 * time.Hour, 100_000 * time.Hour} {
+		for _, from := range []int64{5, 5 + Restore, Past(5, first)} {
+			written := int64(between.Seconds()) * 1000
+			recovered := Past(from+written, first.Add(between))
+			if gap := LeastGap(from, recovered+written); gap < written || from+gap >= recovered {
+				t.Errorf("from %d, with %d writes and a recovery to %d: the gap is %d", from, written, recovered, gap)
+			}
+		}
+	}
+}

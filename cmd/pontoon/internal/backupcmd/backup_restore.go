@@ -57,8 +57,9 @@ asks for confirmation. It skips keys that have a lease or that are modified duri
 exist at the restore point are deleted only with --delete.
 
 With --out, write the entire store to a snapshot file, from which pontoon import or etcdutl can create a new
-cluster. Pass --bump-revision 1000000000000 --mark-compacted to those commands, so that clients that have seen later
-revisions resynchronize. Add --tenant, --prefix or --namespace to write only those keys and their leases, without
+cluster. Pass --bump-revision 1000000000000 --mark-compacted to pontoon import, so that clients that have seen later
+revisions resynchronize. For etcdutl, pontoon snapshot status prints the bump.
+Add --tenant, --prefix or --namespace to write only those keys and their leases, without
 users or roles.`,
 		Example: `  pontoon backup restore /mnt/backups --prefix /app/ --at 21:30 --dry-run
   pontoon backup restore /mnt/backups --at "2026-12-18 21:30" --out all.db

@@ -116,6 +116,9 @@ func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 			if text := UsersText(&s.Auth); text != "" {
 				fmt.Fprintln(w, text)
 			}
+			if survey.SkipsAhead {
+				fmt.Fprintln(w, "The revision skips ahead and the history is compacted, so watchers will relist.")
+			}
 			return nil
 		}
 		printUnversioned(w, s, survey.Rewound)

@@ -76,8 +76,8 @@ func newImportCommand() *cobra.Command {
 		Long: `Initialize a new node's data directory from etcd 3.4 to 3.7. FILE is a snapshot (etcdctl snapshot save) or
 the data directory of a stopped member. Revisions, versions, leases, users and roles are preserved.
 
-FILE can also be a backup location (see pontoon backup). The new cluster then starts 10^12 revisions ahead of the
-restored revision, so that clients detect the restore. Quotas, placement rules and rebalancing settings are
+FILE can also be a backup location (see pontoon backup). The new cluster then starts above every revision that
+clients have seen, so that they detect the restore. Quotas, placement rules and rebalancing settings are
 restored; backup schedules are listed but not restored.
 
 Run this command for every node of the new cluster, with the same FILE and --initial-cluster. Then start the
