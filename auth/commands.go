@@ -64,6 +64,10 @@ func (s *State) plan(c *pontoonpb.AuthCommand) (*edit, proto.Message, error) {
 			add = s.legacyTenantAdd
 		}
 		return run(s, c, &pontoonpb.TenantAddCommand{}, &pontoonpb.TenantChangeResponse{}, withStart(c, add))
+	case "TenantReserve":
+		return run(s, c, &pontoonpb.TenantReservation{}, &pontoonpb.TenantChangeResponse{}, s.tenantReserve)
+	case "TenantRelease":
+		return run(s, c, &pontoonpb.TenantReservation{}, &pontoonpb.TenantChangeResponse{}, s.tenantRelease)
 	case "TenantForget":
 		return run(s, c, &pontoonpb.TenantForgetCommand{}, &pontoonpb.TenantChangeResponse{}, s.tenantForget)
 	case "TenantRaiseStart":

@@ -50,6 +50,7 @@
 //
 //	state.go     State, and how a change is committed; commands.go: what each of etcd's methods changes
 //	tenant.go    tenants; retired.go: their former names and prefixes; legacy.go, deleted.go: the rules before 0.9.0
+//	             reservation.go: prefixes whose tenant is being created
 //	copy.go      Copy and its checks; pieces.go: permissions, compiled
 //	token.go     tokens of both kinds, and simple ones; jwt.go: the others
 //	password.go  bcrypt; internal/flow/turns decides which request may use it next

@@ -100,7 +100,7 @@ func (s *State) Version() uint64 { return s.state.GetVersion() }
 // Fence is the version of the last change that took something away from a client.
 func (s *State) Fence() uint64 { return s.state.GetFence() }
 
-// Revision is etcd's auth revision. It counts what Version counts, except AuthEnable.
+// Revision is etcd's auth revision. It counts what Version counts, except AuthEnable and reservations.
 func (s *State) Revision() uint64 { return s.state.GetRevision() }
 
 // Enabled reports whether auth is on.
@@ -136,6 +136,7 @@ func (s *State) commit(c *pontoonpb.AuthCommand, e *edit) (records []Record) {
 	next := &pontoonpb.AuthState{
 		Enabled: s.Enabled(), Revision: s.nextRevision(), Version: s.Version() + 1,
 		Fence: s.Fence(), TokenKey: s.state.GetTokenKey(), TenantEnded: s.state.GetTenantEnded(),
+		Reservations: s.Reservations(),
 	}
 	if s.endsTenancy(e) {
 		next.TenantEnded = next.Version

@@ -43,7 +43,7 @@ func (s *State) tenantAdd(r *pontoonpb.TenantAddCommand, start *pontoonpb.Tenant
 	if s.roles[name] != nil {
 		e.roles = nil // a revived tenant keeps its permissions
 	}
-	return e, nil
+	return e, s.useReservation(e, start)
 }
 
 func (s *State) checkTenantAdd(r *pontoonpb.TenantAddCommand) error {

@@ -1,10 +1,13 @@
 package placement
 
 import (
+	"time"
+
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
+	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -65,4 +68,38 @@ func authSince(s *auth.State, q *pontoonpb.BookQuery) *pontoonpb.AuthDelta {
 		}
 	}
 	return part
+}
+
+// reservedPrefixTTL is how long the creation of a tenant may reserve its prefix. A slower one starts over.
+const reservedPrefixTTL = 30 * time.Second
+
+// releasePrefixesLocked returns the commands that release the reservations of tenants whose creation was interrupted. A new
+// placement leader restarts their TTLs.
+func (s *Service) releasePrefixesLocked(now time.Duration) (commands []*pontoonpb.PlacementCommand) {
+	reservations := s.mu.catalog.Auth().Reservations()
+	if !s.mu.leading || len(reservations) == 0 {
+		s.mu.prefixExpiry = nil
+		return nil
+	}
+	expiry := make(map[uint64]time.Duration, len(reservations))
+	for _, r := range reservations {
+		due, known := s.mu.prefixExpiry[r.Id]
+		if known && now < due {
+			expiry[r.Id] = due
+			continue
+		}
+		expiry[r.Id] = now + reservedPrefixTTL // also repeats a release that is lost
+		if !known {
+			continue
+		}
+		request, err := proto.Marshal(r)
+		if err != nil {
+			s.log.Error("failed to encode the reservation of a tenant's prefix", zap.Error(err))
+			continue
+		}
+		release := &pontoonpb.AuthCommand{Caller: &pontoonpb.AuthCaller{Internal: true}, Method: "TenantRelease", Request: request}
+		commands = append(commands, &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_Auth{Auth: release}})
+	}
+	s.mu.prefixExpiry = expiry
+	return commands
 }

@@ -193,3 +193,39 @@ func TestRetiredRecordsComeInParts(t *testing.T) {
 		t.Errorf("got %d of %d records, in %d parts", got, len(retired), parts)
 	}
 }
+
+// TestReservedPrefixExpires: a crash during the creation of a tenant must not keep loads out of its prefix for good.
+func TestReservedPrefixExpires(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, ProofQuorum)
+		n := c.nodes[2]
+		for _, n := range c.nodes {
+			n.followUsers()
+		}
+		err := errors.Join(
+			n.changeUsers("UserAdd", &pb.AuthUserAddRequest{Name: "root", Options: noPassword}),
+			n.changeUsers("UserGrantRole", &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"}),
+			n.changeUsers("AuthEnable", &pb.AuthEnableRequest{}),
+			n.changeUsers("TenantReserve", &pontoonpb.TenantReservation{Id: 1, Prefix: []byte("/t/")}),
+		)
+		if err != nil {
+			t.Fatal(err)
+		}
+		reserved := func() bool {
+			all, err := n.client.AuthSince(t.Context(), 0, false)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return len(all.State.Reservations) > 0
+		}
+		c.stop(0) // the first leader
+		time.Sleep(reservedPrefixTTL / 2)
+		if !reserved() {
+			t.Error("the reservation has ended early")
+		}
+		time.Sleep(reservedPrefixTTL)
+		if reserved() {
+			t.Error("the reservation has not expired")
+		}
+	})
+}

@@ -18,6 +18,10 @@ func (c tenantCalls) Retires(ctx context.Context) error {
 	return c.RequireFeatures(ctx, catalog.FeatureRetiredNames)
 }
 
+func (c tenantCalls) Reserves(ctx context.Context) error {
+	return c.RequireFeatures(ctx, catalog.FeatureClosedTenants)
+}
+
 func (c tenantCalls) PutQuota(ctx context.Context, t *pontoonpb.AuthTenant, name string, value []byte) error {
 	condition := &pontoonpb.AuthTenant{Prefix: t.Prefix, Created: t.Created}
 	set := &pontoonpb.SettingRecord{Name: name, Value: value, Tenant: condition}

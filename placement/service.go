@@ -65,7 +65,8 @@ type Service struct {
 		logged    uint64 // the newest epoch whose start was logged
 		closed    bool
 
-		membersIndex uint64 // see Membership.Index
+		membersIndex uint64                   // see Membership.Index
+		prefixExpiry map[uint64]time.Duration // by the ID of a pontoonpb.TenantReservation
 	}
 	reports    reports
 	findings   findings

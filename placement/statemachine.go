@@ -47,7 +47,7 @@ func (s stateMachine) Process(g *multiraft.Group) bool {
 	}
 	proposals := s.mu.proposals
 	s.mu.proposals = nil
-	first := s.endHoldsLocked(now)
+	first := append(s.endHoldsLocked(now), s.releasePrefixesLocked(now)...)
 	if len(commands) > 0 {
 		first = append(first, s.foundingLocked()...)
 	}

@@ -2,6 +2,7 @@ package guard
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -17,11 +18,14 @@ func conditionOf(ctx context.Context, req any) *binding.Condition {
 	return nil
 }
 
-// checkCondition is part of a request's permission. The end of a tenant moves the auth fence, so a delayed request is
-// checked again.
+// checkCondition is part of a request's permission. The end of a tenant and the reservation of a prefix move the auth
+// fence, so a delayed request is checked again.
 func checkCondition(condition *binding.Condition, c *auth.Copy) error {
 	if condition == nil {
 		return nil
+	}
+	if slices.ContainsFunc(condition.Keys(), c.Reserved) {
+		return binding.ErrChanged
 	}
 	return condition.Check(c.TenantOfKey)
 }

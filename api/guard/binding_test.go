@@ -27,11 +27,11 @@ func (w *world) addTenant(name string, created int64) *pontoonpb.AuthTenant {
 }
 
 // sendBound sends a nested put of "a1". After meanwhile, it checks the fence as a range does.
-func (w *world) sendBound(ctx context.Context, meanwhile func(), tenants ...*pontoonpb.AuthTenant) error {
+func (w *world) sendBound(ctx context.Context, other binding.Owner, meanwhile func(), tenants ...*pontoonpb.AuthTenant) error {
 	put := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("a1")}}}}}
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: put}}}}
 	login, _ := metadata.FromIncomingContext(ctx)
-	bound, _ := metadata.FromOutgoingContext(binding.Bind(ctx, txn, tenants, binding.Nobody))
+	bound, _ := metadata.FromOutgoingContext(binding.Bind(ctx, txn, tenants, other))
 	ctx, rule := metadata.NewIncomingContext(ctx, metadata.Join(login, bound)), RuleOf(pb.KV_Txn_FullMethodName)
 	if _, ok := w.g.PermitNow(ctx, rule, txn); ok {
 		return nil
@@ -53,7 +53,7 @@ func TestBoundTxn(t *testing.T) {
 			ctx = w.as(user)
 		}
 		check := func(what string, want error, meanwhile func(), tenants ...*pontoonpb.AuthTenant) {
-			if err := w.sendBound(ctx, meanwhile, tenants...); !errors.Is(err, want) {
+			if err := w.sendBound(ctx, binding.Nobody, meanwhile, tenants...); !errors.Is(err, want) {
 				t.Errorf("%s, %s: got %v, want %v", user, what, err, want)
 			}
 		}
@@ -71,5 +71,49 @@ func TestBoundTxn(t *testing.T) {
 		next := w.addTenant("a", 9)
 		check("replaced", binding.ErrChanged, idle, a)
 		check("bound to the successor", nil, idle, next)
+	}
+}
+
+// TestBoundTxnDuringCreation: a write in flight must not reach a prefix after its keys were counted for a new tenant.
+func TestBoundTxnDuringCreation(t *testing.T) {
+	reserve := func(w *world, prefix string) {
+		w.Must("TenantReserve", &pontoonpb.TenantReservation{Id: 1, Prefix: []byte(prefix)})
+	}
+	release := func(w *world) { w.Must("TenantRelease", &pontoonpb.TenantReservation{Id: 1}) }
+	for name, tc := range map[string]struct {
+		meanwhile func(*world)
+		want      error
+	}{
+		"reserved":          {func(w *world) { reserve(w, "a") }, binding.ErrChanged},
+		"neighbor reserved": {func(w *world) { reserve(w, "b") }, nil},
+		"created": {func(w *world) {
+			reserve(w, "a")
+			w.addTenant("a", 5)
+			release(w)
+		}, binding.ErrChanged},
+		"released": {func(w *world) {
+			reserve(w, "a")
+			release(w)
+		}, nil},
+	} {
+		for _, expected := range []binding.Owner{binding.Nobody, binding.Anyone} {
+			for _, user := range []string{"writer", "root", "owner"} {
+				w, ctx := newWorld(t), peer.NewContext(t.Context(), &peer.Peer{AuthInfo: ownerInfo{}})
+				if user != "owner" {
+					ctx = w.as(user)
+				}
+				if err := w.sendBound(ctx, expected, func() { tc.meanwhile(w) }); !errors.Is(err, tc.want) {
+					t.Errorf("%s, %s expects %q: got %v, want %v", name, user, expected, err, tc.want)
+				}
+			}
+		}
+	}
+
+	w := newWorld(t)
+	a := w.addTenant("a", 5)
+	for _, known := range [][]*pontoonpb.AuthTenant{nil, {a}} {
+		if err := w.sendBound(w.as("root"), binding.Anyone, func() { reserve(w, "a") }, known...); err != nil {
+			t.Errorf("a repeated creation stops a write to the existing tenant: %v", err)
+		}
 	}
 }

@@ -130,10 +130,12 @@ func (g *Guard) turnedOn(ctx context.Context) bool {
 // permit returns a context with a pass for a request, or the reason why the client may not make it.
 func (g *Guard) permit(ctx context.Context, r *Rule, req any) (context.Context, error) {
 	condition := conditionOf(ctx, req)
-	if condition != nil { // the creation of a tenant does not move the fence, so ranges would accept a stale copy
-		if _, err := g.Fresh(ctx); err != nil {
+	if condition != nil { // adding a tenant or releasing a prefix does not move the fence, so a stale copy would go unnoticed
+		c, err := g.Fresh(ctx)
+		if err != nil {
 			return nil, err
 		}
+		condition.Pin(c.TenantOfKey)
 	}
 	if FromOwner(ctx) {
 		if condition == nil {

@@ -7,6 +7,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"maps"
+	"math"
+	mathrand "math/rand/v2"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -81,9 +83,37 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 		}
 	}
 	command := &pontoonpb.AuthCommand{Method: "TenantAdd", Settings: quotas}
-	return resp, s.withStart(ctx, command, add, func(c *auth.Copy) (*pontoonpb.TenantStart, error) {
-		return s.chooseStart(ctx, c, r, resp.Tenant)
+	return resp, retryStale(func() error {
+		return s.whileReserved(ctx, r.Prefix, func(reservation uint64) error {
+			return s.tryWithStart(ctx, command, add, func(c *auth.Copy) (*pontoonpb.TenantStart, error) {
+				return s.chooseStart(ctx, c, r, reservation, resp.Tenant)
+			})
+		})
 	})
+}
+
+// whileReserved calls add once every write to a prefix that expects no tenant has either taken effect or will be rejected.
+// If add succeeds, it must have used the reservation. That is 0 until the upgrade from 0.9.0 is finished.
+func (s *Service) whileReserved(ctx context.Context, prefix []byte, add func(reservation uint64) error) error {
+	err := s.ask(ctx, s.deps.Placement.Reserves)
+	if status.Code(err) == codes.FailedPrecondition {
+		return add(0)
+	}
+	if err != nil {
+		return err
+	}
+	reservation := &pontoonpb.TenantReservation{Id: 1 + mathrand.Uint64N(math.MaxUint64), Prefix: prefix}
+	_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantReserve"}, reservation)
+	if err == nil {
+		err = add(reservation.Id)
+	}
+	if err != nil {
+		// The client may be gone. If the release fails too, the reservation expires.
+		cleanup, cancel := s.briefly(context.WithoutCancel(ctx))
+		defer cancel()
+		_, _ = s.deps.Change(cleanup, &pontoonpb.AuthCommand{Method: "TenantRelease"}, reservation)
+	}
+	return err
 }
 
 func addCommand(r *pontoonpb.TenantCreateRequest) *pontoonpb.TenantAddCommand {
@@ -130,7 +160,7 @@ func (s *Service) revives(ctx context.Context, c *auth.Copy, r *pontoonpb.Tenant
 
 // chooseStart returns the start for adding a tenant, and sets the revisions that its record will have in t.
 func (s *Service) chooseStart(
-	ctx context.Context, c *auth.Copy, r *pontoonpb.TenantCreateRequest, t *pontoonpb.AuthTenant,
+	ctx context.Context, c *auth.Copy, r *pontoonpb.TenantCreateRequest, reservation uint64, t *pontoonpb.AuthTenant,
 ) (*pontoonpb.TenantStart, error) {
 	revives, err := s.revives(ctx, c, r)
 	if err != nil {
@@ -143,6 +173,7 @@ func (s *Service) chooseStart(
 	if !start.Empty && !revives {
 		return nil, notEmpty(r.Prefix)
 	}
+	start.Reservation = reservation
 	if old := c.Tenant(r.Prefix); old != nil && revives {
 		t.Created = old.Created
 		t.Start = old.Start

@@ -50,19 +50,32 @@ func (s *Service) AddUser(ctx context.Context, r *pb.AuthUserAddRequest) error {
 	})
 }
 
+// chooser returns the start for a command, given the current users and tenants.
+type chooser func(*auth.Copy) (*pontoonpb.TenantStart, error)
+
 // withStart executes a command with the start that choose returns, and retries if that has become stale.
-func (s *Service) withStart(
-	ctx context.Context, command *pontoonpb.AuthCommand, req proto.Message, choose func(*auth.Copy) (*pontoonpb.TenantStart, error),
-) error {
+func (s *Service) withStart(ctx context.Context, command *pontoonpb.AuthCommand, req proto.Message, choose chooser) error {
+	return retryStale(func() error { return s.tryWithStart(ctx, command, req, choose) })
+}
+
+// tryWithStart is one attempt of withStart.
+func (s *Service) tryWithStart(ctx context.Context, command *pontoonpb.AuthCommand, req proto.Message, choose chooser) error {
+	c, err := s.deps.Users(ctx)
+	if err != nil {
+		return err
+	}
+	attempt := proto.CloneOf(command)
+	if attempt.Start, err = choose(c); err != nil {
+		return err
+	}
+	_, err = s.deps.Change(ctx, attempt, req)
+	return err
+}
+
+// retryStale repeats an attempt while its start is overtaken.
+func retryStale(attempt func() error) error {
 	for range startAttempts {
-		c, err := s.deps.Users(ctx)
-		if err != nil {
-			return err
-		}
-		attempt := proto.CloneOf(command)
-		if attempt.Start, err = choose(c); err == nil {
-			_, err = s.deps.Change(ctx, attempt, req)
-		}
+		err := attempt()
 		if !errors.Is(err, tenancy.ErrStaleStart) && !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			return err
 		}

@@ -239,6 +239,7 @@ func (r *swarmRun) startWorkloads() {
 		r.moveNamespaces()
 		r.every(4*time.Second, r.startClient)
 		r.recycleTenant()
+		r.loadIntoNewTenants()
 	}
 	if r.on["stray-joins"] {
 		r.every(3*time.Second, r.joinAsStray)

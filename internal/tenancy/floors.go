@@ -17,6 +17,8 @@ import (
 type Placement interface {
 	// Retires fails with FailedPrecondition until the upgrade from 0.8.0 is finished.
 	Retires(context.Context) error
+	// Reserves fails with FailedPrecondition until the upgrade from 0.9.0 is finished.
+	Reserves(context.Context) error
 	// Confirm makes an exchange with the sequencer.
 	Confirm(context.Context) (current, floor ids.Revision, err error)
 	// NewStart returns a revision for a pontoonpb.TenantStart.

@@ -37,6 +37,9 @@ func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 	if !k.Has(FeatureRetiredNames) && forgetsTenant(c) {
 		return Result{Err: Unready(FeatureRetiredNames)}, nil
 	}
+	if !k.Has(FeatureClosedTenants) && c.GetMethod() == "TenantReserve" {
+		return Result{Err: Unready(FeatureClosedTenants)}, nil
+	}
 	r, changed := k.auth.ApplyAs(k.authRelease(), c)
 	records := make([]Record, 0, len(changed))
 	for _, m := range changed {

@@ -115,6 +115,7 @@ type TenantStart struct {
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	Empty         bool                   `protobuf:"varint,3,opt,name=empty,proto3" json:"empty,omitempty"`                                // the prefix had no keys then
 	AuthVersion   uint64                 `protobuf:"varint,4,opt,name=auth_version,json=authVersion,proto3" json:"auth_version,omitempty"` // was in force before the revision was issued
+	Reservation   uint64                 `protobuf:"fixed64,5,opt,name=reservation,proto3" json:"reservation,omitempty"`                   // the TenantReservation that was in force before the revision was issued; 0: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -177,6 +178,66 @@ func (x *TenantStart) GetAuthVersion() uint64 {
 	return 0
 }
 
+func (x *TenantStart) GetReservation() uint64 {
+	if x != nil {
+		return x.Reservation
+	}
+	return 0
+}
+
+// TenantReservation keeps loads and restores out of a prefix while a tenant is being created there.
+type TenantReservation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"` // random, and never used again
+	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TenantReservation) Reset() {
+	*x = TenantReservation{}
+	mi := &file_users_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantReservation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantReservation) ProtoMessage() {}
+
+func (x *TenantReservation) ProtoReflect() protoreflect.Message {
+	mi := &file_users_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantReservation.ProtoReflect.Descriptor instead.
+func (*TenantReservation) Descriptor() ([]byte, []int) {
+	return file_users_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *TenantReservation) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *TenantReservation) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
 // AuthCaller is the client that asks for a change. While auth is on, it must have role root.
 type AuthCaller struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -191,7 +252,7 @@ type AuthCaller struct {
 
 func (x *AuthCaller) Reset() {
 	*x = AuthCaller{}
-	mi := &file_users_proto_msgTypes[2]
+	mi := &file_users_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -203,7 +264,7 @@ func (x *AuthCaller) String() string {
 func (*AuthCaller) ProtoMessage() {}
 
 func (x *AuthCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[2]
+	mi := &file_users_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -216,7 +277,7 @@ func (x *AuthCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthCaller.ProtoReflect.Descriptor instead.
 func (*AuthCaller) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{2}
+	return file_users_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AuthCaller) GetUser() string {
@@ -264,13 +325,14 @@ type AuthState struct {
 	TokenKey      []byte                 `protobuf:"bytes,5,opt,name=token_key,json=tokenKey,proto3" json:"token_key,omitempty"`           // of simple tokens; drawn when auth is enabled
 	Changes       []*AuthChange          `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`                             // the last ones, oldest first
 	TenantEnded   uint64                 `protobuf:"varint,7,opt,name=tenant_ended,json=tenantEnded,proto3" json:"tenant_ended,omitempty"` // version at which a tenant last lost a user or was removed
+	Reservations  []*TenantReservation   `protobuf:"bytes,8,rep,name=reservations,proto3" json:"reservations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AuthState) Reset() {
 	*x = AuthState{}
-	mi := &file_users_proto_msgTypes[3]
+	mi := &file_users_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -282,7 +344,7 @@ func (x *AuthState) String() string {
 func (*AuthState) ProtoMessage() {}
 
 func (x *AuthState) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[3]
+	mi := &file_users_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -295,7 +357,7 @@ func (x *AuthState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthState.ProtoReflect.Descriptor instead.
 func (*AuthState) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{3}
+	return file_users_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AuthState) GetEnabled() bool {
@@ -347,6 +409,13 @@ func (x *AuthState) GetTenantEnded() uint64 {
 	return 0
 }
 
+func (x *AuthState) GetReservations() []*TenantReservation {
+	if x != nil {
+		return x.Reservations
+	}
+	return nil
+}
+
 // AuthChange says who changed what.
 type AuthChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -362,7 +431,7 @@ type AuthChange struct {
 
 func (x *AuthChange) Reset() {
 	*x = AuthChange{}
-	mi := &file_users_proto_msgTypes[4]
+	mi := &file_users_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -374,7 +443,7 @@ func (x *AuthChange) String() string {
 func (*AuthChange) ProtoMessage() {}
 
 func (x *AuthChange) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[4]
+	mi := &file_users_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -387,7 +456,7 @@ func (x *AuthChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthChange.ProtoReflect.Descriptor instead.
 func (*AuthChange) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{4}
+	return file_users_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AuthChange) GetVersion() uint64 {
@@ -447,7 +516,7 @@ type AuthUser struct {
 
 func (x *AuthUser) Reset() {
 	*x = AuthUser{}
-	mi := &file_users_proto_msgTypes[5]
+	mi := &file_users_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -459,7 +528,7 @@ func (x *AuthUser) String() string {
 func (*AuthUser) ProtoMessage() {}
 
 func (x *AuthUser) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[5]
+	mi := &file_users_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -472,7 +541,7 @@ func (x *AuthUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthUser.ProtoReflect.Descriptor instead.
 func (*AuthUser) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{5}
+	return file_users_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AuthUser) GetName() string {
@@ -542,7 +611,7 @@ type AuthTenant struct {
 
 func (x *AuthTenant) Reset() {
 	*x = AuthTenant{}
-	mi := &file_users_proto_msgTypes[6]
+	mi := &file_users_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -554,7 +623,7 @@ func (x *AuthTenant) String() string {
 func (*AuthTenant) ProtoMessage() {}
 
 func (x *AuthTenant) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[6]
+	mi := &file_users_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -567,7 +636,7 @@ func (x *AuthTenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthTenant.ProtoReflect.Descriptor instead.
 func (*AuthTenant) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{6}
+	return file_users_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AuthTenant) GetName() string {
@@ -645,7 +714,7 @@ type AuthRetired struct {
 
 func (x *AuthRetired) Reset() {
 	*x = AuthRetired{}
-	mi := &file_users_proto_msgTypes[7]
+	mi := &file_users_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -657,7 +726,7 @@ func (x *AuthRetired) String() string {
 func (*AuthRetired) ProtoMessage() {}
 
 func (x *AuthRetired) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[7]
+	mi := &file_users_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -670,7 +739,7 @@ func (x *AuthRetired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthRetired.ProtoReflect.Descriptor instead.
 func (*AuthRetired) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{7}
+	return file_users_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AuthRetired) GetNameHash() []byte {
@@ -705,7 +774,7 @@ type AuthPastRoles struct {
 
 func (x *AuthPastRoles) Reset() {
 	*x = AuthPastRoles{}
-	mi := &file_users_proto_msgTypes[8]
+	mi := &file_users_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -717,7 +786,7 @@ func (x *AuthPastRoles) String() string {
 func (*AuthPastRoles) ProtoMessage() {}
 
 func (x *AuthPastRoles) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[8]
+	mi := &file_users_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -730,7 +799,7 @@ func (x *AuthPastRoles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthPastRoles.ProtoReflect.Descriptor instead.
 func (*AuthPastRoles) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{8}
+	return file_users_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AuthPastRoles) GetUser() string {
@@ -758,7 +827,7 @@ type AuthDeletedNames struct {
 
 func (x *AuthDeletedNames) Reset() {
 	*x = AuthDeletedNames{}
-	mi := &file_users_proto_msgTypes[9]
+	mi := &file_users_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -770,7 +839,7 @@ func (x *AuthDeletedNames) String() string {
 func (*AuthDeletedNames) ProtoMessage() {}
 
 func (x *AuthDeletedNames) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[9]
+	mi := &file_users_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -783,7 +852,7 @@ func (x *AuthDeletedNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthDeletedNames.ProtoReflect.Descriptor instead.
 func (*AuthDeletedNames) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{9}
+	return file_users_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AuthDeletedNames) GetHashes() []uint64 {
@@ -811,7 +880,7 @@ type AuthRole struct {
 
 func (x *AuthRole) Reset() {
 	*x = AuthRole{}
-	mi := &file_users_proto_msgTypes[10]
+	mi := &file_users_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +892,7 @@ func (x *AuthRole) String() string {
 func (*AuthRole) ProtoMessage() {}
 
 func (x *AuthRole) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[10]
+	mi := &file_users_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +905,7 @@ func (x *AuthRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthRole.ProtoReflect.Descriptor instead.
 func (*AuthRole) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{10}
+	return file_users_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AuthRole) GetName() string {
@@ -871,7 +940,7 @@ type AuthPermission struct {
 
 func (x *AuthPermission) Reset() {
 	*x = AuthPermission{}
-	mi := &file_users_proto_msgTypes[11]
+	mi := &file_users_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -883,7 +952,7 @@ func (x *AuthPermission) String() string {
 func (*AuthPermission) ProtoMessage() {}
 
 func (x *AuthPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[11]
+	mi := &file_users_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -896,7 +965,7 @@ func (x *AuthPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthPermission.ProtoReflect.Descriptor instead.
 func (*AuthPermission) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{11}
+	return file_users_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AuthPermission) GetType() int32 {
@@ -941,7 +1010,7 @@ type AuthDelta struct {
 
 func (x *AuthDelta) Reset() {
 	*x = AuthDelta{}
-	mi := &file_users_proto_msgTypes[12]
+	mi := &file_users_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -953,7 +1022,7 @@ func (x *AuthDelta) String() string {
 func (*AuthDelta) ProtoMessage() {}
 
 func (x *AuthDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[12]
+	mi := &file_users_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -966,7 +1035,7 @@ func (x *AuthDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthDelta.ProtoReflect.Descriptor instead.
 func (*AuthDelta) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{12}
+	return file_users_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AuthDelta) GetWhole() bool {
@@ -1067,19 +1136,23 @@ const file_users_proto_rawDesc = "" +
 	"\bsettings\x18\x06 \x03(\v2$.pontoonpb.AuthCommand.SettingsEntryR\bsettings\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"z\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\x9c\x01\n" +
 	"\vTenantStart\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x14\n" +
 	"\x05empty\x18\x03 \x01(\bR\x05empty\x12!\n" +
-	"\fauth_version\x18\x04 \x01(\x04R\vauthVersion\"\x89\x01\n" +
+	"\fauth_version\x18\x04 \x01(\x04R\vauthVersion\x12 \n" +
+	"\vreservation\x18\x05 \x01(\x06R\vreservation\";\n" +
+	"\x11TenantReservation\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\"\x89\x01\n" +
 	"\n" +
 	"AuthCaller\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
 	"\x05since\x18\x02 \x01(\x04R\x05since\x12\x1a\n" +
 	"\binternal\x18\x03 \x01(\bR\binternal\x12\x18\n" +
 	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x1b\n" +
-	"\ttime_unix\x18\x05 \x01(\x03R\btimeUnix\"\xe2\x01\n" +
+	"\ttime_unix\x18\x05 \x01(\x03R\btimeUnix\"\xa4\x02\n" +
 	"\tAuthState\x12\x18\n" +
 	"\aenabled\x18\x01 \x01(\bR\aenabled\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -1087,7 +1160,8 @@ const file_users_proto_rawDesc = "" +
 	"\x05fence\x18\x04 \x01(\x04R\x05fence\x12\x1b\n" +
 	"\ttoken_key\x18\x05 \x01(\fR\btokenKey\x12/\n" +
 	"\achanges\x18\x06 \x03(\v2\x15.pontoonpb.AuthChangeR\achanges\x12!\n" +
-	"\ftenant_ended\x18\a \x01(\x04R\vtenantEnded\"\x9f\x01\n" +
+	"\ftenant_ended\x18\a \x01(\x04R\vtenantEnded\x12@\n" +
+	"\freservations\x18\b \x03(\v2\x1c.pontoonpb.TenantReservationR\freservations\"\x9f\x01\n" +
 	"\n" +
 	"AuthChange\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x1b\n" +
@@ -1165,41 +1239,43 @@ func file_users_proto_rawDescGZIP() []byte {
 	return file_users_proto_rawDescData
 }
 
-var file_users_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_users_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_users_proto_goTypes = []any{
-	(*AuthCommand)(nil),      // 0: pontoonpb.AuthCommand
-	(*TenantStart)(nil),      // 1: pontoonpb.TenantStart
-	(*AuthCaller)(nil),       // 2: pontoonpb.AuthCaller
-	(*AuthState)(nil),        // 3: pontoonpb.AuthState
-	(*AuthChange)(nil),       // 4: pontoonpb.AuthChange
-	(*AuthUser)(nil),         // 5: pontoonpb.AuthUser
-	(*AuthTenant)(nil),       // 6: pontoonpb.AuthTenant
-	(*AuthRetired)(nil),      // 7: pontoonpb.AuthRetired
-	(*AuthPastRoles)(nil),    // 8: pontoonpb.AuthPastRoles
-	(*AuthDeletedNames)(nil), // 9: pontoonpb.AuthDeletedNames
-	(*AuthRole)(nil),         // 10: pontoonpb.AuthRole
-	(*AuthPermission)(nil),   // 11: pontoonpb.AuthPermission
-	(*AuthDelta)(nil),        // 12: pontoonpb.AuthDelta
-	nil,                      // 13: pontoonpb.AuthCommand.SettingsEntry
+	(*AuthCommand)(nil),       // 0: pontoonpb.AuthCommand
+	(*TenantStart)(nil),       // 1: pontoonpb.TenantStart
+	(*TenantReservation)(nil), // 2: pontoonpb.TenantReservation
+	(*AuthCaller)(nil),        // 3: pontoonpb.AuthCaller
+	(*AuthState)(nil),         // 4: pontoonpb.AuthState
+	(*AuthChange)(nil),        // 5: pontoonpb.AuthChange
+	(*AuthUser)(nil),          // 6: pontoonpb.AuthUser
+	(*AuthTenant)(nil),        // 7: pontoonpb.AuthTenant
+	(*AuthRetired)(nil),       // 8: pontoonpb.AuthRetired
+	(*AuthPastRoles)(nil),     // 9: pontoonpb.AuthPastRoles
+	(*AuthDeletedNames)(nil),  // 10: pontoonpb.AuthDeletedNames
+	(*AuthRole)(nil),          // 11: pontoonpb.AuthRole
+	(*AuthPermission)(nil),    // 12: pontoonpb.AuthPermission
+	(*AuthDelta)(nil),         // 13: pontoonpb.AuthDelta
+	nil,                       // 14: pontoonpb.AuthCommand.SettingsEntry
 }
 var file_users_proto_depIdxs = []int32{
-	2,  // 0: pontoonpb.AuthCommand.caller:type_name -> pontoonpb.AuthCaller
+	3,  // 0: pontoonpb.AuthCommand.caller:type_name -> pontoonpb.AuthCaller
 	1,  // 1: pontoonpb.AuthCommand.start:type_name -> pontoonpb.TenantStart
-	13, // 2: pontoonpb.AuthCommand.settings:type_name -> pontoonpb.AuthCommand.SettingsEntry
-	4,  // 3: pontoonpb.AuthState.changes:type_name -> pontoonpb.AuthChange
-	8,  // 4: pontoonpb.AuthTenant.past_roles:type_name -> pontoonpb.AuthPastRoles
-	11, // 5: pontoonpb.AuthRole.permissions:type_name -> pontoonpb.AuthPermission
-	3,  // 6: pontoonpb.AuthDelta.state:type_name -> pontoonpb.AuthState
-	5,  // 7: pontoonpb.AuthDelta.users:type_name -> pontoonpb.AuthUser
-	10, // 8: pontoonpb.AuthDelta.roles:type_name -> pontoonpb.AuthRole
-	6,  // 9: pontoonpb.AuthDelta.tenants:type_name -> pontoonpb.AuthTenant
-	9,  // 10: pontoonpb.AuthDelta.deleted_names:type_name -> pontoonpb.AuthDeletedNames
-	7,  // 11: pontoonpb.AuthDelta.retired:type_name -> pontoonpb.AuthRetired
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	14, // 2: pontoonpb.AuthCommand.settings:type_name -> pontoonpb.AuthCommand.SettingsEntry
+	5,  // 3: pontoonpb.AuthState.changes:type_name -> pontoonpb.AuthChange
+	2,  // 4: pontoonpb.AuthState.reservations:type_name -> pontoonpb.TenantReservation
+	9,  // 5: pontoonpb.AuthTenant.past_roles:type_name -> pontoonpb.AuthPastRoles
+	12, // 6: pontoonpb.AuthRole.permissions:type_name -> pontoonpb.AuthPermission
+	4,  // 7: pontoonpb.AuthDelta.state:type_name -> pontoonpb.AuthState
+	6,  // 8: pontoonpb.AuthDelta.users:type_name -> pontoonpb.AuthUser
+	11, // 9: pontoonpb.AuthDelta.roles:type_name -> pontoonpb.AuthRole
+	7,  // 10: pontoonpb.AuthDelta.tenants:type_name -> pontoonpb.AuthTenant
+	10, // 11: pontoonpb.AuthDelta.deleted_names:type_name -> pontoonpb.AuthDeletedNames
+	8,  // 12: pontoonpb.AuthDelta.retired:type_name -> pontoonpb.AuthRetired
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_users_proto_init() }
@@ -1213,7 +1289,7 @@ func file_users_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_users_proto_rawDesc), len(file_users_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

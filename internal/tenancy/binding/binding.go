@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -23,7 +24,7 @@ const header = "pontoon-key-owners"
 type Owner string
 
 const (
-	// Anyone accepts any tenant, or none.
+	// Anyone accepts any tenant, or none, except a named one that is created while the request is in flight.
 	Anyone Owner = "*"
 	// Nobody accepts no tenant except a namespace from 0.5.0, from which no earlier data is hidden.
 	Nobody Owner = "-"
@@ -70,18 +71,31 @@ func keysOf(txn *pb.TxnRequest) (keys [][]byte) {
 
 // Condition is what a server has received from Bind.
 type Condition struct {
-	keys   [][]byte
-	owners string
+	keys      [][]byte
+	owners    string
+	onArrival func(key []byte) *pontoonpb.AuthTenant // nil before Pin
 }
 
 // Of returns the condition of an incoming request, or nil.
 func Of(ctx context.Context, req any) *Condition {
 	if txn, ok := req.(*pb.TxnRequest); ok {
 		if values := metadata.ValueFromIncomingContext(ctx, header); len(values) > 0 {
-			return &Condition{keysOf(txn), values[0]}
+			return &Condition{keys: keysOf(txn), owners: values[0]}
 		}
 	}
 	return nil
+}
+
+// Keys returns the keys that the condition is about. They must not be modified.
+func (c *Condition) Keys() [][]byte { return c.keys }
+
+// Pin notes the tenants at the request's arrival, for clients that cannot identify them. It must precede Check.
+func (c *Condition) Pin(tenantOf func(key []byte) *pontoonpb.AuthTenant) { c.onArrival = tenantOf }
+
+// createdMeanwhile reports whether a key has got its tenant since Pin. An unnamed tenant does not count: it is meant to get
+// the keys that its prefix has, and its namespace may be set during an adoption.
+func (c *Condition) createdMeanwhile(key []byte, t *pontoonpb.AuthTenant) bool {
+	return c.onArrival != nil && t.GetName() != "" && !tenancy.Same(t, c.onArrival(key))
 }
 
 // Check returns ErrChanged unless each key has the expected tenant.
@@ -92,7 +106,7 @@ func (c *Condition) Check(tenantOf func(key []byte) *pontoonpb.AuthTenant) error
 		if next, rest, _ = strings.Cut(rest, ","); next != "" {
 			want = Owner(next)
 		}
-		if !want.accepts(tenantOf(key)) {
+		if t := tenantOf(key); !want.accepts(t) || c.createdMeanwhile(key, t) {
 			return ErrChanged
 		}
 	}
