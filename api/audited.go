@@ -20,18 +20,27 @@ var errAuditSealed = rpctypes.ErrGRPCStopped
 type auditedClient struct {
 	user       string
 	privileged bool
+	operator   bool
 }
 
 // auditedClient describes the client of a call. ctx is the context that the guard gave to the service.
 func (svc *Services) auditedClient(ctx context.Context) auditedClient {
-	user, privileged := svc.guard.Describe(ctx)
-	return auditedClient{user: user, privileged: privileged}
+	user, privileged, operator := svc.guard.Describe(ctx)
+	return auditedClient{user: user, privileged: privileged, operator: operator}
 }
 
-// notingClient returns a handler that stores the client in by, and then calls handle.
-func (svc *Services) notingClient(by *auditedClient, handle grpc.UnaryHandler) grpc.UnaryHandler {
+// notingClient returns a handler that stores the client in by, and then calls handle, unless the client is an operator
+// that makes too many changes.
+func (svc *Services) notingClient(method string, by *auditedClient, handle grpc.UnaryHandler) grpc.UnaryHandler {
 	return func(ctx context.Context, req any) (any, error) {
 		*by = svc.auditedClient(ctx)
+		if by.operator {
+			call := audit.Call{Time: time.Now(), Method: method, Request: req}
+			svc.addClient(ctx, &call, *by)
+			if err := svc.audit.Admit(call); err != nil {
+				return nil, err
+			}
+		}
 		return handle(ctx, req)
 	}
 }
@@ -60,16 +69,22 @@ func (svc *Services) record(ctx context.Context, method string, by auditedClient
 	if !svc.audit.Wants(&call) {
 		return
 	}
+	svc.addClient(ctx, &call, by)
+	svc.audit.Record(call)
+}
+
+// addClient sets the fields of a call that describe its client.
+func (svc *Services) addClient(ctx context.Context, call *audit.Call, by auditedClient) {
 	call.Address = guard.Address(ctx)
 	call.User = by.user
 	call.Privileged = by.privileged
+	call.Operator = by.operator
 	if call.User == "" {
 		call.User = svc.guard.User(ctx)
 	}
 	if c := guard.Certificate(ctx); c != nil {
 		call.Certificate, call.Serial = svc.cfg.CertIdentity.UserOf(c), c.SerialNumber.Text(16)
 	}
-	svc.audit.Record(call)
 }
 
 // recordStart records a read that continues indefinitely, before it returns any data. After an error, it must return none.

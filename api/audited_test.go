@@ -9,10 +9,13 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
 // TestAuditFollowsGuard: alice gets the root role through another node, and at once gives it up through this one. Neither
@@ -119,7 +122,50 @@ func TestAuditOfStreams(t *testing.T) {
 	}
 }
 
-// administrativeCalls returns the user and the method of each record in the second series.
+// TestAuditOfOperator: an operator's changes stay out of root's series, and end with its budget.
+func TestAuditOfOperator(t *testing.T) {
+	g := runGuarded(t, nil)
+	g.users.User("olga", auth.OperatorRole)
+	g.users.Enable()
+	g.users.Must("UserGrantRole", &pb.AuthUserGrantRoleRequest{User: "root", Role: auth.OperatorRole})
+	g.store.Follow()
+	defragment := func(user string) error {
+		login, err := pb.NewAuthClient(g.conn).Authenticate(t.Context(), &pb.AuthenticateRequest{Name: user, Password: user})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx := metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, login.Token)
+		_, err = pb.NewMaintenanceClient(g.conn).Defragment(ctx, &pb.DefragmentRequest{})
+		return err
+	}
+	if err := defragment("olga"); err != nil {
+		t.Fatal(err)
+	}
+
+	// The budget refills in real time, so it is used up before each of several attempts.
+	exhaust := func(user string) {
+		change := audit.Call{Method: pb.Maintenance_Defragment_FullMethodName, User: user, Operator: true}
+		for g.node.deps.Audit.Admit(change) == nil {
+		}
+	}
+	var err error
+	for attempt := 0; attempt < 100 && err == nil; attempt++ {
+		exhaust("olga")
+		err = defragment("olga")
+	}
+	if status.Code(err) != codes.ResourceExhausted {
+		t.Errorf("beyond the budget: got %v", err)
+	}
+	exhaust("root")
+	if err := defragment("root"); err != nil {
+		t.Errorf("root, who also has the operator role: %v", err)
+	}
+	if got, want := g.administrativeCalls(t), []string{"root Maintenance/Defragment"}; !slices.Equal(got, want) {
+		t.Errorf("root's series has %q, want %q", got, want)
+	}
+}
+
+// administrativeCalls returns the user and the method of each record in root's series.
 func (g *guarded) administrativeCalls(t *testing.T) (calls []string) {
 	t.Helper()
 	if err := g.node.deps.Audit.Close(); err != nil { // it writes out the records

@@ -99,7 +99,7 @@ func (in *interceptor) serve(
 			return nil, errAuditSealed
 		}
 		defer in.svc.audit.Leave()
-		handler = in.svc.notingClient(&by, handler)
+		handler = in.svc.notingClient(method, &by, handler)
 	}
 	m.started.Inc()
 	defer func() {

@@ -3,6 +3,7 @@ package audit
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -29,6 +30,14 @@ func (w *world) wantGrants(when string, users ...string) {
 	}
 }
 
+// operatorSplit returns a change by an operator.
+func operatorSplit(user string) Call {
+	return Call{
+		Time: time.Now(), Method: pontoonpb.Admin_RangeSplit_FullMethodName, Request: &pontoonpb.RangeSplitRequest{},
+		User: user, Privileged: true, Operator: true, Address: "10.0.0.7:34112",
+	}
+}
+
 // TestTrafficKeepsAdministrativeRecords: neither the node nor its heir forgets a grant, or shows it twice.
 func TestTrafficKeepsAdministrativeRecords(t *testing.T) {
 	for name, traffic := range map[string]Call{
@@ -37,6 +46,7 @@ func TestTrafficKeepsAdministrativeRecords(t *testing.T) {
 		"range checks":               {Method: pontoonpb.Admin_RangeCheck_FullMethodName, Privileged: true},
 		"searches":                   {Method: pontoonpb.Admin_Audit_FullMethodName, Privileged: true},
 		"a tenant's defragmentation": {Method: pb.Maintenance_Defragment_FullMethodName},
+		"an operator's changes":      operatorSplit("olga"),
 		"anonymous timeouts":         {Method: pb.Auth_RoleAdd_FullMethodName, Err: context.Canceled},
 		"failures":                   {Method: pb.Auth_RoleAdd_FullMethodName, Privileged: true, Err: rpctypes.ErrGRPCRoleAlreadyExist},
 		"denials":                    {Method: pb.Auth_RoleAdd_FullMethodName, Privileged: true, Err: rpctypes.ErrGRPCPermissionDenied},
@@ -103,6 +113,79 @@ func TestAdministrativeRecordsSurviveFullDisk(t *testing.T) {
 		w.wantGrants("once there is space", "alice", "bob")
 		if err := w.Err(); err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+// TestOperatorRecords: they too survive traffic and a power failure, on their node and on its heir.
+func TestOperatorRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		check := func(where string, w *world) {
+			if got := w.ask(&pontoonpb.AuditRequest{User: "olga"}).Lines; len(got) != 1 {
+				t.Errorf("%s: found %q, want one record", where, got)
+			}
+		}
+		disk := vfs.NewCrashableMem()
+		w := startLog(t, 1, disk)
+		w.Record(operatorSplit("olga"))
+		synctest.Wait()
+		check("after a power failure", startLog(t, 1, disk.CrashClone(vfs.CrashCloneCfg{})))
+		for range 300 {
+			w.put("k")
+			time.Sleep(2 * gatherTime)
+		}
+		check("after traffic", w)
+
+		heir := startLog(t, 2, vfs.NewMem())
+		if err := heir.Inherit(t.Context(), w.HandOver, false); err != nil {
+			t.Fatal(err)
+		}
+		check("on the heir", heir)
+		offered, err := w.HandOver(t.Context(), &pontoonpb.AuditFilesRequest{})
+		if err != nil || slices.ContainsFunc(offered.Files, (*pontoonpb.AuditFile).GetOperators) {
+			t.Errorf("an heir of 0.9.0 is offered %v, with the error %v", offered, err)
+		}
+	})
+}
+
+func TestOperatorCannotFillRootsRoom(t *testing.T) {
+	r := newRing()
+	for r.push(entry{class: operatorChange, lines: make([]byte, 1000)}) {
+	}
+	if !r.push(entry{class: rootChange, lines: make([]byte, 1000)}) {
+		t.Error("root's record is lost")
+	}
+}
+
+func TestOperatorBudget(t *testing.T) {
+	run(t, Config{}, func(w *world) {
+		admitted := func(c Call) (n int) {
+			for n < 100_000 && w.Admit(c) == nil {
+				n++
+			}
+			return n
+		}
+		split := operatorSplit("olga")
+		if n := admitted(split); n < 15_000 || n > 25_000 {
+			t.Errorf("%d changes are admitted at once", n)
+		}
+		if err := w.Admit(split); !IsRefusal(err) {
+			t.Errorf("got %v, want a refusal, of which only a few get a line", err)
+		}
+
+		root, preview, check := split, split, split
+		root.Operator = false
+		preview.Request = &pontoonpb.RangeSplitRequest{Preview: true}
+		check.Method = pontoonpb.Admin_RangeCheck_FullMethodName
+		for name, c := range map[string]Call{"root": root, "a preview": preview, "a check": check, "another operator": operatorSplit("otto")} {
+			if err := w.Admit(c); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+
+		time.Sleep(100 * time.Second)
+		if n := admitted(split); n < 80 || n > 150 {
+			t.Errorf("%d changes are admitted after 100 seconds", n)
 		}
 	})
 }

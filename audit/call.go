@@ -38,6 +38,8 @@ type Call struct {
 	User string // empty: the client has not said which one it is
 	// Privileged is set if the client has the root or the operator role, or needs no role.
 	Privileged bool
+	// Operator is set if it is privileged only by the operator role.
+	Operator bool
 	// Certificate and Serial are the name and the serial number of the client's certificate.
 	Certificate, Serial string
 	// Address is the client's. If the call came through the JSON gateway, it is that of the HTTP client.
@@ -149,7 +151,7 @@ func OnlyReads(method string, req any) bool {
 	return LevelOf(method) == Off || inspections[shortName(method)] || onlyReads(req)
 }
 
-// isAdministrativeMethod reports whether a method's records can belong to the second series. Programs repeat compactions
+// isAdministrativeMethod reports whether a method's records can be administrative. Programs repeat compactions
 // and inspections as part of their normal work, and a check makes a call for each range, so these would evict the rest.
 func isAdministrativeMethod(method string) bool {
 	name := shortName(method)
@@ -157,8 +159,8 @@ func isAdministrativeMethod(method string) bool {
 	return LevelOf(name) == Changes && !isRoutine
 }
 
-// isAdministrative reports whether a call belongs to the second series. An unknown outcome counts: otherwise a client
-// could keep a change out of that series by disconnecting early.
+// isAdministrative reports whether a call belongs to an administrative series. An unknown outcome counts: otherwise a
+// client could keep a change out of that series by disconnecting early.
 func isAdministrative(c *Call, outcome string) bool {
 	mayHaveEffect := outcome == "" || outcome == Unknown
 	return c.Privileged && mayHaveEffect && isAdministrativeMethod(c.Method)
@@ -187,7 +189,7 @@ const (
 	Unknown = "unknown"
 )
 
-// refusals are the texts with which etcd refuses a client, whatever the code. Its locks and elections pass
+// refusals are the texts with which a client is refused, whatever the code. etcd's locks and elections pass
 // them on with the code Unknown.
 var refusals = map[string]bool{
 	status.Convert(rpctypes.ErrGRPCUserEmpty).Message():        true,
@@ -195,6 +197,7 @@ var refusals = map[string]bool{
 	status.Convert(rpctypes.ErrGRPCPermissionDenied).Message(): true,
 	status.Convert(rpctypes.ErrGRPCInvalidAuthToken).Message(): true,
 	status.Convert(rpctypes.ErrGRPCAuthOldRevision).Message():  true,
+	status.Convert(errTooManyChanges).Message():                true,
 }
 
 // IsRefusal reports whether an error says that the client was not allowed to make its call.

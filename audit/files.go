@@ -1,25 +1,67 @@
 package audit
 
 import (
+	"bytes"
 	"fmt"
 	"math"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
 )
 
-// The log has two series of at most filesMax files, which are numbered in the order in which they were begun. The first
-// has every record. The second, in adminDir, repeats the administrative ones, so that traffic cannot evict them.
+// The log has three series of at most filesMax files, which are numbered in the order in which they were begun. The first
+// has every record. The others repeat the administrative ones, so that traffic cannot evict them: root's in adminDir, and
+// those of operators, who must not evict root's, in operatorDir.
 const (
 	filesMax          = 16
 	fileBytesMax      = 16 << 20
 	adminFileBytesMax = 2 << 20
 	fileSuffix        = ".jsonl"
 	adminDir          = "admin"
+	operatorDir       = "operators"
 )
+
+// syncedFiles is a series of administrative records.
+type syncedFiles struct {
+	files
+	pending []byte                // the lines that the files lack; after a failed write they are kept for the next one
+	failed  atomic.Pointer[error] // the result of the last write
+}
+
+// add queues the lines of a record for flush.
+func (f *syncedFiles) add(lines []byte) {
+	if len(f.pending) < adminRingBytes {
+		f.pending = append(f.pending, lines...)
+	}
+}
+
+// flush writes and syncs the pending lines. The series is small, and so continues on a nearly full disk: otherwise a client
+// could turn it off by storing data.
+func (f *syncedFiles) flush() {
+	if len(f.pending) == 0 {
+		return
+	}
+	n, err := f.write(f.pending)
+	complete := bytes.LastIndexByte(f.pending[:n], '\n') + 1
+	f.pending = slices.Delete(f.pending, 0, complete)
+	if err == nil {
+		logDir := f.fs.PathDir(f.dir)
+		err = f.sync(f.fs.PathDir(logDir), logDir)
+	}
+	f.failed.Store(&err)
+}
+
+// err returns the error of the last flush. Any goroutine may call it.
+func (f *syncedFiles) err() error {
+	if err := f.failed.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
 
 // files writes one series of files. Only the writer's goroutine uses it, except for list and path.
 type files struct {

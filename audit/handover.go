@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -31,7 +32,11 @@ func (l *Log) HandOver(ctx context.Context, r *pontoonpb.AuditFilesRequest) (*po
 	if err != nil {
 		return nil, err
 	}
-	return &pontoonpb.AuditFilesResponse{Files: append(own, inherited...)}, nil
+	offered := append(own, inherited...)
+	if !r.GetOperators() {
+		offered = slices.DeleteFunc(offered, (*pontoonpb.AuditFile).GetOperators)
+	}
+	return &pontoonpb.AuditFilesResponse{Files: offered}, nil
 }
 
 // readChunk returns the bytes of a file that follow those which the heir has.

@@ -21,7 +21,7 @@ const (
 	// inheritedDir has a directory for each node whose files this one has inherited. Its name is the node's ID.
 	inheritedDir = "inherited"
 	// inheritedBytesMax limits all inherited files together. One full log fits.
-	inheritedBytesMax = filesMax * (fileBytesMax + adminFileBytesMax)
+	inheritedBytesMax = filesMax * (fileBytesMax + 2*adminFileBytesMax)
 	// fileBytesMin is the least that a file counts for, so that their number is limited too.
 	fileBytesMin = 64 << 10
 	// smallFileBytes is the size up to which a file is copied even to a full node, whose reserve can take that. Otherwise a
@@ -32,16 +32,25 @@ const (
 // Source sends a request to HandOver on another node.
 type Source func(context.Context, *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error)
 
-// series identifies one of the two series of files that a node writes.
+// series identifies one of the series of files that a node writes.
 type series struct {
-	origin         ids.NodeID
-	administrative bool
+	origin ids.NodeID
+	kind   seriesKind
 }
 
-// seriesOf returns both series of each node.
+// seriesKind says which records a series has. Lower kinds are evicted first.
+type seriesKind uint8
+
+const (
+	allRecords seriesKind = iota
+	operatorRecords
+	rootRecords
+)
+
+// seriesOf returns all series of each node.
 func seriesOf(origins ...ids.NodeID) (all []series) {
 	for _, origin := range origins {
-		all = append(all, series{origin, false}, series{origin, true})
+		all = append(all, series{origin, allRecords}, series{origin, operatorRecords}, series{origin, rootRecords})
 	}
 	return all
 }
@@ -53,11 +62,21 @@ type fileID struct {
 }
 
 func idOf(f *pontoonpb.AuditFile) fileID {
-	return fileID{series{ids.NodeID(f.Origin), f.Administrative}, f.Number}
+	kind := allRecords
+	switch {
+	case f.Administrative:
+		kind = rootRecords
+	case f.Operators:
+		kind = operatorRecords
+	}
+	return fileID{series{ids.NodeID(f.Origin), kind}, f.Number}
 }
 
 func (id fileID) withSize(size int64) *pontoonpb.AuditFile {
-	return &pontoonpb.AuditFile{Origin: uint64(id.origin), Administrative: id.administrative, Number: id.number, Size: size}
+	return &pontoonpb.AuditFile{
+		Origin: uint64(id.origin), Number: id.number, Size: size,
+		Administrative: id.kind == rootRecords, Operators: id.kind == operatorRecords,
+	}
 }
 
 // Inherit durably copies the files of a node that is about to be removed, so that Read still finds their records. After
@@ -71,7 +90,7 @@ func (l *Log) Inherit(ctx context.Context, from Source, final bool) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	offered, err := from(ctx, &pontoonpb.AuditFilesRequest{Final: final})
+	offered, err := from(ctx, &pontoonpb.AuditFilesRequest{Final: final, Operators: true})
 	if err != nil {
 		return err
 	}
@@ -136,7 +155,7 @@ func sizesOf(files []*pontoonpb.AuditFile) map[fileID]int64 {
 	return sizes
 }
 
-// evict deletes entries until the rest is within limit. Administrative files go last. Otherwise the oldest file of the
+// evict deletes entries until the rest is within limit. Root's files go last, after the operators'. Otherwise the oldest file of the
 // largest series goes first, so that minutes of a busy node's writes do not displace years of another node's records.
 func evict(sizes map[fileID]int64, limit int64) {
 	var total int64
@@ -147,15 +166,8 @@ func evict(sizes map[fileID]int64, limit int64) {
 	}
 	for total > limit {
 		victim := slices.MinFunc(slices.Collect(maps.Keys(sizes)), func(a, b fileID) int {
-			switch {
-			case a.administrative == b.administrative:
-				largerSeries := cmp.Compare(bytesOf[b.series], bytesOf[a.series])
-				return cmp.Or(largerSeries, cmp.Compare(a.origin, b.origin), cmp.Compare(a.number, b.number))
-			case a.administrative:
-				return 1
-			default:
-				return -1
-			}
+			largerSeries := cmp.Compare(bytesOf[b.series], bytesOf[a.series])
+			return cmp.Or(cmp.Compare(a.kind, b.kind), largerSeries, cmp.Compare(a.origin, b.origin), cmp.Compare(a.number, b.number))
 		})
 		freed := max(sizes[victim], fileBytesMin)
 		total -= freed
@@ -256,8 +268,11 @@ func (l *Log) directoryOf(s series) *files {
 	if s.origin != l.cfg.ID {
 		dir = l.cfg.FS.PathJoin(dir, inheritedDir, strconv.FormatUint(uint64(s.origin), 16))
 	}
-	if s.administrative {
+	switch s.kind {
+	case rootRecords:
 		dir = l.cfg.FS.PathJoin(dir, adminDir)
+	case operatorRecords:
+		dir = l.cfg.FS.PathJoin(dir, operatorDir)
 	}
 	return &files{fs: l.cfg.FS, dir: dir}
 }

@@ -158,14 +158,14 @@ func TestInheritReportsDroppedFiles(t *testing.T) {
 }
 
 func TestEvict(t *testing.T) {
-	quiet, busy, admin := series{1, false}, series{2, false}, series{2, true}
+	quiet, busy, admin := series{1, allRecords}, series{2, allRecords}, series{2, rootRecords}
 	sizes := map[fileID]int64{{quiet, 1}: 100, {busy, 7}: fileBytesMax, {busy, 8}: fileBytesMax, {busy, 9}: fileBytesMax}
 	evict(sizes, 3*fileBytesMax)
 	want := map[fileID]int64{{quiet, 1}: 100, {busy, 8}: fileBytesMax, {busy, 9}: fileBytesMax}
 	if !maps.Equal(sizes, want) {
 		t.Errorf("got %v, want %v", sizes, want)
 	}
-	mixed := map[fileID]int64{{quiet, 1}: 100, {admin, 1}: adminFileBytesMax}
+	mixed := map[fileID]int64{{quiet, 1}: 100, {series{1, operatorRecords}, 1}: 100, {admin, 1}: adminFileBytesMax}
 	if evict(mixed, adminFileBytesMax); mixed[fileID{admin, 1}] == 0 {
 		t.Errorf("the administrative file was evicted first, and %v remains", mixed)
 	}

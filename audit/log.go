@@ -43,25 +43,27 @@ type Config struct {
 
 // Log is the audit log of one node.
 type Log struct {
-	cfg        Config
-	node       string             // the field with the node's name, as in each line
-	reads      []ids.Span         // of Config.Reads
-	encoders   sync.Pool          // of *encoder
-	ring       *ring              // records on their way to the writer
-	asked      chan chan struct{} // has the writer write at once; it closes the channel that it got
-	read       chan struct{}      // a token for the query that reads the files
-	files      files              // all records
-	adminFiles files              // the administrative ones again
-	copy       *logqueue.Output   // nil: there is no Config.Copy
-	seal       seal
+	cfg      Config
+	node     string             // the field with the node's name, as in each line
+	reads    []ids.Span         // of Config.Reads
+	encoders sync.Pool          // of *encoder
+	ring     *ring              // records on their way to the writer
+	asked    chan chan struct{} // has the writer write at once; it closes the channel that it got
+	read     chan struct{}      // a token for the query that reads the files
+	files    files              // all records
+	copy     *logqueue.Output   // nil: there is no Config.Copy
+	seal     seal
+
+	adminFiles    syncedFiles // root's changes again
+	operatorFiles syncedFiles // operators' changes again
+	budgets       budgets
 
 	inheriting chan struct{} // a token for the call of Inherit that is running
 
-	second      atomic.Pointer[second] // of the newest lines
-	seq         atomic.Int64           // the number of the last line
-	lost        atomic.Int64           // records that no line has counted yet
-	failed      atomic.Pointer[error]  // see Err
-	adminFailed atomic.Pointer[error]  // the same for adminFiles
+	second atomic.Pointer[second] // of the newest lines
+	seq    atomic.Int64           // the number of the last line
+	lost   atomic.Int64           // records that no line has counted yet
+	failed atomic.Pointer[error]  // see Err
 
 	lostTotal prometheus.Counter
 	cancel    context.CancelFunc
@@ -74,10 +76,7 @@ func (l *Log) Err() error {
 	if err := l.failed.Load(); err != nil && !errors.Is(*err, errNoSpace) {
 		return *err
 	}
-	if err := l.adminFailed.Load(); err != nil {
-		return *err
-	}
-	return nil
+	return cmp.Or(l.adminFiles.err(), l.operatorFiles.err())
 }
 
 // CopyErr returns why lines do not reach Config.Copy, or nil.
@@ -97,9 +96,11 @@ func New(cfg Config) *Log {
 		encoders: sync.Pool{New: func() any { return new(encoder) }},
 		ring:     newRing(),
 		asked:    make(chan chan struct{}), read: make(chan struct{}, 1),
-		inheriting: make(chan struct{}, 1),
-		files:      files{fs: cfg.FS, dir: cfg.Dir, bytesMax: fileBytesMax},
-		adminFiles: files{fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, adminDir), bytesMax: adminFileBytesMax},
+		inheriting:    make(chan struct{}, 1),
+		files:         files{fs: cfg.FS, dir: cfg.Dir, bytesMax: fileBytesMax},
+		adminFiles:    syncedFiles{fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, adminDir), bytesMax: adminFileBytesMax},
+		operatorFiles: syncedFiles{fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, operatorDir), bytesMax: adminFileBytesMax},
+		budgets:       budgets{refilled: map[string]time.Time{}},
 		lostTotal: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: "pontoon", Subsystem: "audit", Name: "lost_total",
 			Help: "Audit records dropped because the disk was full or too slow.",
@@ -143,8 +144,10 @@ func (l *Log) Record(c Call) {
 	case outcome == Refused:
 		e.class = refusal
 		e.by = callerOf(&c)
+	case isAdministrative(&c, outcome) && c.Operator:
+		e.class = operatorChange
 	case isAdministrative(&c, outcome):
-		e.class = administrative
+		e.class = rootChange
 	}
 	enc := l.encoders.Get().(*encoder)
 	e.lines = bytes.Clone(l.encode(enc, &c, code, outcome))

@@ -80,7 +80,7 @@ func (l *Log) searchSeries(ctx context.Context, r *pontoonpb.AuditRequest, s ser
 	return q, nil
 }
 
-// include adds what was found in another series, and orders the lines by time. An administrative line is in both series
+// include adds what was found in another series, and orders the lines by time. An administrative line is in two series
 // of its node until the first one drops it, and is kept once.
 func (q *query) include(other *query) {
 	if len(other.found) == 0 {

@@ -6,7 +6,7 @@ const (
 	// ringBytes limits the records that wait for the writer. At 100,000 puts a second, it bridges more than a second in
 	// which the disk does not respond.
 	ringBytes = 32 << 20
-	// adminRingBytes is additional room that only administrative records can use.
+	// adminRingBytes is additional room that only root's changes can use. Operators have as much again.
 	adminRingBytes = 4 << 20
 	// entryOverhead is what an entry takes besides its text.
 	entryOverhead = 64
@@ -19,8 +19,9 @@ const (
 	traffic class = iota
 	// refusal records may fill only half of the ring, because anyone can repeat a denied call at any rate.
 	refusal
-	// administrative records are also written to the second series of files.
-	administrative
+	// rootChange and operatorChange are the administrative records. Each is also written to its own series of files.
+	rootChange
+	operatorChange
 )
 
 // entry is a record on its way to the writer.
@@ -35,10 +36,11 @@ type ring struct {
 	filled chan struct{} // signaled when the ring stops being empty
 	urgent chan struct{} // signaled by an administrative record
 
-	mu         sync.Mutex
-	entries    []entry // guarded by mu
-	bytes      int     // guarded by mu: of all but administrative records
-	adminBytes int     // guarded by mu
+	mu            sync.Mutex
+	entries       []entry // guarded by mu
+	bytes         int     // guarded by mu: of all but administrative records
+	rootBytes     int     // guarded by mu
+	operatorBytes int     // guarded by mu
 }
 
 func newRing() *ring {
@@ -51,8 +53,10 @@ func (r *ring) push(e entry) bool {
 	switch e.class {
 	case refusal:
 		limit = ringBytes / 2
-	case administrative:
-		used, limit = &r.adminBytes, adminRingBytes
+	case rootChange:
+		used, limit = &r.rootBytes, adminRingBytes
+	case operatorChange:
+		used, limit = &r.operatorBytes, adminRingBytes
 	}
 	size := len(e.lines) + entryOverhead
 
@@ -66,7 +70,7 @@ func (r *ring) push(e entry) bool {
 	if len(r.entries) == 1 {
 		signal(r.filled)
 	}
-	if e.class == administrative {
+	if e.class == rootChange || e.class == operatorChange {
 		signal(r.urgent)
 	}
 	return true
@@ -78,7 +82,7 @@ func (r *ring) drain(spent []entry) []entry {
 	defer r.mu.Unlock()
 	all := r.entries
 	r.entries = spent[:0]
-	r.bytes, r.adminBytes = 0, 0
+	r.bytes, r.rootBytes, r.operatorBytes = 0, 0, 0
 	return all
 }
 

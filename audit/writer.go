@@ -37,8 +37,6 @@ type writer struct {
 	out  []byte // whole lines
 	ends []int  // where each record in out ends
 	lost int64  // what the first line in out says
-	// admin has the lines that the second series lacks. After a failed write they are kept for the next one.
-	admin []byte
 
 	look    time.Time // when to ask for the space of the disk again
 	stopped error     // why the last write failed; nil: it did not
@@ -80,6 +78,7 @@ func (w *writer) run(ctx context.Context) {
 	w.writeAdmin()
 	w.log.files.close()
 	w.log.adminFiles.close()
+	w.log.operatorFiles.close()
 }
 
 // take writes what is in the ring.
@@ -110,8 +109,11 @@ func (w *writer) add(e entry) {
 		w.out = append(w.out, lineEnd...)
 	}
 	w.ends = append(w.ends, len(w.out))
-	if e.class == administrative && len(w.admin) < adminRingBytes {
-		w.admin = append(w.admin, w.out[start:]...)
+	switch e.class {
+	case rootChange:
+		w.log.adminFiles.add(w.out[start:])
+	case operatorChange:
+		w.log.operatorFiles.add(w.out[start:])
 	}
 	if len(w.out) >= writeBytes {
 		w.write()
@@ -161,20 +163,10 @@ func (w *writer) writeFiles() {
 	w.tell(err)
 }
 
-// writeAdmin writes and syncs the second series. It is small, and so continues on a nearly full disk: otherwise a client
-// could turn it off by storing data.
+// writeAdmin writes and syncs the administrative series.
 func (w *writer) writeAdmin() {
-	if len(w.admin) == 0 {
-		return
-	}
-	n, err := w.log.adminFiles.write(w.admin)
-	complete := bytes.LastIndexByte(w.admin[:n], '\n') + 1
-	w.admin = slices.Delete(w.admin, 0, complete)
-	if err == nil {
-		cfg := &w.log.cfg
-		err = w.log.adminFiles.sync(cfg.FS.PathDir(cfg.Dir), cfg.Dir)
-	}
-	w.log.adminFailed.Store(&err)
+	w.log.adminFiles.flush()
+	w.log.operatorFiles.flush()
 }
 
 // checkSpace returns an error if the node needs the rest of its disk for its data.

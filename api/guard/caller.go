@@ -26,19 +26,21 @@ func CallerOf(ctx context.Context) Caller {
 	return c.caller()
 }
 
-// Describe returns the name of a call's client, and whether it has the root or the operator role, or needs none. If the
-// call has a pass, that decides, because the node's copy of the users may have changed since. It does not block.
-func (g *Guard) Describe(ctx context.Context) (user string, privileged bool) {
+// Describe returns the name of a call's client, and whether it has the root or the operator role, or needs none. operator
+// is set if it has only that role. If the call has a pass, that decides, because the node's copy of the users may have
+// changed since. It does not block.
+func (g *Guard) Describe(ctx context.Context) (user string, privileged, operator bool) {
 	p, ok := auth.PassOf(ctx).(*pass)
 	if !ok { // no role was checked
-		return g.User(ctx), !g.cfg.Store.Copy().Enabled() || FromOwner(ctx)
+		return g.User(ctx), !g.cfg.Store.Copy().Enabled() || FromOwner(ctx), false
 	}
 	c := p.client()
 	if !c.copy.Enabled() {
-		return "", true
+		return "", true, false
 	}
 	isRoot := c.copy.CheckRoot(c.Identity) == nil
-	return c.User, isRoot || c.copy.HasBuiltIn(c.Identity, auth.OperatorRole)
+	operator = !isRoot && c.copy.HasBuiltIn(c.Identity, auth.OperatorRole)
+	return c.User, isRoot || operator, operator
 }
 
 // client returns the client as it was when the request was last permitted.

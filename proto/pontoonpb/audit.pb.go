@@ -24,11 +24,13 @@ const (
 )
 
 type AuditFile struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Origin         uint64                 `protobuf:"varint,1,opt,name=origin,proto3" json:"origin,omitempty"` // the node that wrote it
-	Number         uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	Size           int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
-	Administrative bool                   `protobuf:"varint,4,opt,name=administrative,proto3" json:"administrative,omitempty"` // it belongs to the second series, which is numbered separately
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Origin uint64                 `protobuf:"varint,1,opt,name=origin,proto3" json:"origin,omitempty"` // the node that wrote it
+	Number uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Size   int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
+	// Each series is numbered separately. With neither of these, it is the one that has all records.
+	Administrative bool `protobuf:"varint,4,opt,name=administrative,proto3" json:"administrative,omitempty"` // root's changes
+	Operators      bool `protobuf:"varint,5,opt,name=operators,proto3" json:"operators,omitempty"`           // operators' changes
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -91,6 +93,13 @@ func (x *AuditFile) GetAdministrative() bool {
 	return false
 }
 
+func (x *AuditFile) GetOperators() bool {
+	if x != nil {
+		return x.Operators
+	}
+	return false
+}
+
 type AuditFilesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The file to read, from the offset in its size. Without it, the response lists the files.
@@ -98,7 +107,9 @@ type AuditFilesRequest struct {
 	// The node is about to be removed: before it lists its files, it stops serving the calls that it would have to record.
 	Final bool `protobuf:"varint,2,opt,name=final,proto3" json:"final,omitempty"`
 	// The receiver is to copy the files of this node, instead of serving its own. The response is empty.
-	InheritFrom   uint64 `protobuf:"varint,3,opt,name=inherit_from,json=inheritFrom,proto3" json:"inherit_from,omitempty"`
+	InheritFrom uint64 `protobuf:"varint,3,opt,name=inherit_from,json=inheritFrom,proto3" json:"inherit_from,omitempty"`
+	// Also list the operators' series. 0.9.0 would take its files for those of another series.
+	Operators     bool `protobuf:"varint,4,opt,name=operators,proto3" json:"operators,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -152,6 +163,13 @@ func (x *AuditFilesRequest) GetInheritFrom() uint64 {
 		return x.InheritFrom
 	}
 	return 0
+}
+
+func (x *AuditFilesRequest) GetOperators() bool {
+	if x != nil {
+		return x.Operators
+	}
+	return false
 }
 
 type AuditFilesResponse struct {
@@ -210,16 +228,18 @@ var File_audit_proto protoreflect.FileDescriptor
 
 const file_audit_proto_rawDesc = "" +
 	"\n" +
-	"\vaudit.proto\x12\tpontoonpb\"w\n" +
+	"\vaudit.proto\x12\tpontoonpb\"\x95\x01\n" +
 	"\tAuditFile\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\x04R\x06origin\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x03R\x04size\x12&\n" +
-	"\x0eadministrative\x18\x04 \x01(\bR\x0eadministrative\"x\n" +
+	"\x0eadministrative\x18\x04 \x01(\bR\x0eadministrative\x12\x1c\n" +
+	"\toperators\x18\x05 \x01(\bR\toperators\"\x96\x01\n" +
 	"\x11AuditFilesRequest\x12*\n" +
 	"\x05after\x18\x01 \x01(\v2\x14.pontoonpb.AuditFileR\x05after\x12\x14\n" +
 	"\x05final\x18\x02 \x01(\bR\x05final\x12!\n" +
-	"\finherit_from\x18\x03 \x01(\x04R\vinheritFrom\"T\n" +
+	"\finherit_from\x18\x03 \x01(\x04R\vinheritFrom\x12\x1c\n" +
+	"\toperators\x18\x04 \x01(\bR\toperators\"T\n" +
 	"\x12AuditFilesResponse\x12*\n" +
 	"\x05files\x18\x01 \x03(\v2\x14.pontoonpb.AuditFileR\x05files\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04dataB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"

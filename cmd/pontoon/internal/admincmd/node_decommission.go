@@ -148,7 +148,7 @@ func (r *removal) printRemoved() {
 	}
 	printLines(r.out, r.names()+r.pick(" was removed from the cluster. Its process exits, and you can delete its data.",
 		" were removed from the cluster. Their processes exit, and you can delete their data."),
-		"A node keeps up to 288 MiB of removed nodes' audit files. To keep more, archive the audit directory first.")
+		"A node keeps up to 320 MiB of removed nodes' audit files. To keep more, archive the audit directory first.")
 }
 
 // emptied reports how many of the nodes' initial replicas have moved away, and then whether the placement leader has
