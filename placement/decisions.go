@@ -129,6 +129,12 @@ func (d decidingGroup) Allocate(c exchange.Condition, auth uint64) (current ids.
 	return current, err
 }
 
+func (d decidingGroup) AuthFence() uint64 {
+	d.s.mu.Lock()
+	defer d.s.mu.Unlock()
+	return d.s.mu.catalog.Auth().Fence()
+}
+
 func (d decidingGroup) MayStore(spans []ids.Span) bool {
 	d.s.mu.Lock()
 	defer d.s.mu.Unlock()

@@ -17,6 +17,7 @@ var _ pipeline.Owner = owner{}
 
 func (o owner) Descriptor() *ids.Descriptor { return o.r.desc }
 func (o owner) Applied() uint64             { return o.r.applied.Index }
+func (o owner) AppliedAuthFence() uint64    { return o.r.applied.AuthFence }
 
 // Gate implements pipeline.Owner.
 func (o owner) Gate() pipeline.Gate {

@@ -74,3 +74,38 @@ func TestResolveAfterRecoveryAndElection(t *testing.T) {
 		}
 	}
 }
+
+// TestAuthFenceTravelsWithOutcome: only the anchor's first leader has heard of a revocation. The participant's log must still
+// have it, or a recovery from that log would keep writes that are newer than the surviving users.
+func TestAuthFenceTravelsWithOutcome(t *testing.T) {
+	const fence = 7
+	w := newStepWorld(t)
+	hear := func(bar uint64) {
+		for _, n := range w.nodes {
+			n.authBar = bar
+		}
+	}
+	token := w.prepared(3, 1, "a").Token
+	w.prepared(4, 1, "m")
+	commit := w.start(3, commitOf(1, token))
+	for _, r := range w.ranges[0].replicas {
+		r.process()
+	}
+	hear(fence) // with the revision
+	w.pump()
+	committed := w.answered(commit).(*pontoonpb.CommitReply)
+	hear(0)
+	w.elect(w.ranges[0], 1-w.ranges[0].real)
+	w.pump()
+	queried := w.do(3, queryOf(1, true)).(*pontoonpb.QueryReply)
+	if committed.AuthFence != fence || queried.AuthFence != fence {
+		t.Errorf("the anchor reports the fence %d, and its next leader %d, want %d", committed.AuthFence, queried.AuthFence, fence)
+	}
+
+	resolve := resolveOf(1, "m", committed.Revision)
+	resolve.AuthFence = fence
+	w.do(4, resolve)
+	if got := w.ranges[1].leader().applied.AuthFence; got != fence || w.value(4, "m") == "" {
+		t.Errorf("the participant has the fence %d and the value %q", got, w.value(4, "m"))
+	}
+}

@@ -33,6 +33,7 @@ type simSeqNode struct {
 	s         *simSequencer
 	seen      ids.Revision
 	floor     ids.Revision // 0: nothing is compacted
+	authBar   uint64
 	joins     []Join
 	delivered []func()
 	// If chance is set, responses arrive before their proofs, which end in any order and sometimes fail.
@@ -44,7 +45,7 @@ func (n *simSeqNode) Join(j Join)           { n.joins = append(n.joins, j) }
 func (n *simSeqNode) Known() uint64         { return 1 }
 func (n *simSeqNode) Current() ids.Revision { return n.seen }
 func (n *simSeqNode) Floor() ids.Revision   { return cmp.Or(n.floor, -1) }
-func (n *simSeqNode) AuthBar() uint64       { return 0 }
+func (n *simSeqNode) AuthBar() uint64       { return n.authBar }
 
 // exchange computes one exchange, for up to k joins.
 func (n *simSeqNode) exchange(k int) {

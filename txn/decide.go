@@ -202,7 +202,8 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- atte
 		}
 		patch(r, ids.Revision(reply.Revision))
 		ended <- attemptResult{resp: r.Response, revision: ids.Revision(reply.Revision), deleted: a.revoked()}
-		a.spread(work, true, ids.Revision(reply.Revision), a.anchor != nil && len(a.anchor.effects.GetDeletes()) > 0)
+		committed := resolution{commit: true, revision: ids.Revision(reply.Revision), authFence: reply.AuthFence}
+		a.spread(work, committed, a.anchor != nil && len(a.anchor.effects.GetDeletes()) > 0)
 	case pontoonpb.Outcome_OUTCOME_ABORTED:
 		// Some participants may not know yet. But a response that took too long cannot be trusted: the attempt may have
 		// committed, recovery may have deleted that outcome, and the response may be to a later retry of the Commit.
@@ -212,7 +213,7 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- atte
 		}
 		s.metrics.overtaken.Inc()
 		ended <- attemptResult{err: errOvertaken, retry: true, pause: true}
-		a.spread(work, false, 0, true)
+		a.spread(work, resolution{}, true)
 	default:
 		a.giveUp(fmt.Errorf("the anchor says %v, but may have lost an earlier outcome", reply.Outcome), ended)
 	}
@@ -246,6 +247,7 @@ func (a *attempt) forceOutcome(work context.Context, outcome *pontoonpb.CommitRe
 	var reply pontoonpb.QueryReply
 	err := a.askAnchor(work, pontoonpb.RangeCall_QUERY, req, &reply)
 	outcome.Outcome, outcome.Revision, outcome.Generation = reply.Outcome, reply.Revision, reply.Generation
+	outcome.AuthFence = reply.AuthFence
 	return err
 }
 
@@ -299,7 +301,7 @@ func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, en
 		patch(r, ids.Revision(reply.Revision)+1)
 		ended <- attemptResult{resp: r.Response, revision: ids.Revision(reply.Revision) + 1}
 	}
-	a.spread(work, false, 0, overtaken)
+	a.spread(work, resolution{}, overtaken)
 }
 
 // expectResolution shortens how long participants wait for the coordinator, now that it knows the outcome. Resolving

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/revision/decider"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -14,6 +15,29 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 )
+
+// fenceAt is the auth fence that the anchors of a world report with a revision.
+func fenceAt(revision int64) uint64 { return uint64(revision) + 1000 }
+
+func committedAt(revision int64) *pontoonpb.CommitReply {
+	return &pontoonpb.CommitReply{Outcome: pontoonpb.Outcome_OUTCOME_COMMITTED, Revision: revision, AuthFence: fenceAt(revision)}
+}
+
+// TestPlacementOutcomeHasAuthFence complements the worlds, in which only ranges decide.
+func TestPlacementOutcomeHasAuthFence(t *testing.T) {
+	s := &Service{cfg: Config{Decide: func(context.Context, *pontoonpb.DecideCall) (*pontoonpb.DecideReply, error) {
+		return &pontoonpb.DecideReply{Outcome: pontoonpb.Outcome_OUTCOME_COMMITTED, AuthFence: 7}, nil
+	}}}
+	var committed pontoonpb.CommitReply
+	var queried pontoonpb.QueryReply
+	err := errors.Join(
+		s.stepAnchor(t.Context(), decider.Anchor, pontoonpb.RangeCall_COMMIT, &pontoonpb.CommitRequest{}, &committed),
+		s.stepAnchor(t.Context(), decider.Anchor, pontoonpb.RangeCall_QUERY, &pontoonpb.QueryRequest{}, &queried),
+	)
+	if err != nil || committed.AuthFence != 7 || queried.AuthFence != 7 {
+		t.Errorf("got the fences %d and %d, and %v", committed.AuthFence, queried.AuthFence, err)
+	}
+}
 
 // losesCommit loses the first Commit or its reply, and rejects all later ones as no longer permitted.
 type losesCommit struct {

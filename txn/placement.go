@@ -63,10 +63,12 @@ func (s *Service) stepAnchor(ctx context.Context, anchor []byte, kind pontoonpb.
 	switch r := reply.(type) {
 	case *pontoonpb.CommitReply:
 		r.Outcome, r.Revision, r.Generation = got.GetOutcome(), got.GetRevision(), got.GetGeneration()
+		r.AuthFence = got.GetAuthFence()
 	case *pontoonpb.FinishReply:
 		r.Outcome, r.Revision = got.GetOutcome(), got.GetRevision()
 	case *pontoonpb.QueryReply:
 		r.Outcome, r.Revision, r.Effects, r.Generation = got.GetOutcome(), got.GetRevision(), got.GetEffects(), got.GetGeneration()
+		r.AuthFence = got.GetAuthFence()
 	}
 	return nil
 }

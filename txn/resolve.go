@@ -22,6 +22,8 @@ type resolution struct {
 	revision ids.Revision
 	effects  *pontoonpb.Effects // commit only; nil: nothing
 	linger   time.Duration      // see transaction.linger
+
+	authFence uint64 // commit only; see pontoonpb.ResolveRequest
 }
 
 // resolve retries a resolution until the participant acknowledges it, which it does once the log entry is committed.
@@ -46,7 +48,7 @@ func (s *Service) resolve(ctx context.Context, r resolution) error {
 func (r resolution) request() *pontoonpb.ResolveRequest {
 	return &pontoonpb.ResolveRequest{
 		Attempt: wire.AttemptToProto(r.attempt), Span: wire.SpanToProto(r.span), Commit: r.commit,
-		Revision: int64(r.revision), Effects: r.effects, LingerMs: millis(r.linger),
+		Revision: int64(r.revision), Effects: r.effects, LingerMs: millis(r.linger), AuthFence: r.authFence,
 	}
 }
 
@@ -100,7 +102,7 @@ func (s *Service) resolveInParts(ctx context.Context, r resolution) error {
 // spread sends the outcome to all participants, then has the anchor delete it. The log entry that decided the attempt
 // also resolved the anchor's own part, so the anchor is included only if anchorToo is set, as when another node
 // caused that entry.
-func (a *attempt) spread(work context.Context, commit bool, revision ids.Revision, anchorToo bool) {
+func (a *attempt) spread(work context.Context, outcome resolution, anchorToo bool) {
 	s := a.s
 	begun := time.Now()
 	s.metrics.spreading.Add(1)
@@ -111,8 +113,9 @@ func (a *attempt) spread(work context.Context, commit bool, revision ids.Revisio
 			others = append(others, p)
 		}
 	}
+	outcome.linger = a.t.linger
 	var acknowledged atomic.Int64
-	a.resolveAll(work, others, resolution{commit: commit, revision: revision, linger: a.t.linger}, func() {
+	a.resolveAll(work, others, outcome, func() {
 		if acknowledged.Add(1) == 1 && len(others) > 1 {
 			a.step(PointResolvedSome)
 		}

@@ -504,7 +504,7 @@ func (w *world) commitLocked(r *pontoonpb.CommitRequest) *pontoonpb.CommitReply 
 	a := wire.AttemptFromProto(r.Attempt)
 	if o := w.outcomes[a]; o != nil {
 		if o.Committed {
-			return &pontoonpb.CommitReply{Outcome: pontoonpb.Outcome_OUTCOME_COMMITTED, Revision: o.Revision}
+			return committedAt(o.Revision)
 		}
 		return &pontoonpb.CommitReply{Outcome: pontoonpb.Outcome_OUTCOME_ABORTED}
 	}
@@ -536,7 +536,7 @@ func (w *world) commitLocked(r *pontoonpb.CommitRequest) *pontoonpb.CommitReply 
 	}
 	w.dropLocked(l)
 	w.unlockLocked(l)
-	return &pontoonpb.CommitReply{Outcome: pontoonpb.Outcome_OUTCOME_COMMITTED, Revision: int64(rev)}
+	return committedAt(int64(rev))
 }
 
 func (w *world) finishLocked(r *pontoonpb.FinishRequest) *pontoonpb.FinishReply {
@@ -619,6 +619,8 @@ func (w *world) resolveLocked(r *pontoonpb.ResolveRequest) (dropped bool) {
 	switch {
 	case r.Commit && !(decided && d.commit && int64(d.revision) == r.Revision):
 		w.failLocked("%v is resolved as committed at %d, which it is not: %+v", a, r.Revision, d)
+	case r.Commit && r.AuthFence != fenceAt(r.Revision):
+		w.failLocked("%v is resolved without the auth fence of its outcome", a)
 	case !r.Commit && d.commit:
 		w.failLocked("%v is resolved as aborted, but committed at %d", a, d.revision)
 	}
@@ -643,6 +645,7 @@ func (w *world) queryLocked(r *pontoonpb.QueryRequest) *pontoonpb.QueryReply {
 	case o != nil && o.Committed:
 		reply := &pontoonpb.QueryReply{
 			Outcome: pontoonpb.Outcome_OUTCOME_COMMITTED, Revision: o.Revision, Effects: &pontoonpb.Effects{Span: r.Span},
+			AuthFence: fenceAt(o.Revision),
 		}
 		for _, e := range o.Effects {
 			if want := wire.SpanFromProto(r.Span); wire.SpanFromProto(e.Span).Overlaps(want) {

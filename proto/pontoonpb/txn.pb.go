@@ -1414,7 +1414,8 @@ type CommitReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcome       Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.Outcome" json:"outcome,omitempty"` // committed, aborted or unknown
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"` // of the anchor's range, which shows whether a recovery has rebuilt it
+	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`                // of the anchor's range, which shows whether a recovery has rebuilt it
+	AuthFence     uint64                 `protobuf:"varint,4,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"` // with committed: for ResolveRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1466,6 +1467,13 @@ func (x *CommitReply) GetRevision() int64 {
 func (x *CommitReply) GetGeneration() uint64 {
 	if x != nil {
 		return x.Generation
+	}
+	return 0
+}
+
+func (x *CommitReply) GetAuthFence() uint64 {
+	if x != nil {
+		return x.AuthFence
 	}
 	return 0
 }
@@ -1617,8 +1625,11 @@ type ResolveRequest struct {
 	Revision int64                  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	Effects  *Effects               `protobuf:"bytes,5,opt,name=effects,proto3" json:"effects,omitempty"`
 	// drop_lease, without commit: as in FinishRequest, for the range's registrations.
-	DropLease     bool   `protobuf:"varint,6,opt,name=drop_lease,json=dropLease,proto3" json:"drop_lease,omitempty"`
-	LingerMs      uint32 `protobuf:"varint,7,opt,name=linger_ms,json=lingerMs,proto3" json:"linger_ms,omitempty"` // how long the step may wait for another request to share its log entry
+	DropLease bool   `protobuf:"varint,6,opt,name=drop_lease,json=dropLease,proto3" json:"drop_lease,omitempty"`
+	LingerMs  uint32 `protobuf:"varint,7,opt,name=linger_ms,json=lingerMs,proto3" json:"linger_ms,omitempty"` // how long the step may wait for another request to share its log entry
+	// auth_fence, with commit, is at least the fence of users and roles under which the revision was issued. The range logs it
+	// ahead of the writes, because its leader may not have heard of it.
+	AuthFence     uint64 `protobuf:"varint,8,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1698,6 +1709,13 @@ func (x *ResolveRequest) GetDropLease() bool {
 func (x *ResolveRequest) GetLingerMs() uint32 {
 	if x != nil {
 		return x.LingerMs
+	}
+	return 0
+}
+
+func (x *ResolveRequest) GetAuthFence() uint64 {
+	if x != nil {
+		return x.AuthFence
 	}
 	return 0
 }
@@ -1844,7 +1862,8 @@ type QueryReply struct {
 	Outcome       Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.Outcome" json:"outcome,omitempty"`
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // committed: its revision; undecided: its revision will be greater
 	Effects       *Effects               `protobuf:"bytes,3,opt,name=effects,proto3" json:"effects,omitempty"`
-	Generation    uint64                 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"` // with aborted: as in CommitReply
+	Generation    uint64                 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"`                // with aborted: as in CommitReply
+	AuthFence     uint64                 `protobuf:"varint,5,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"` // as in CommitReply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1903,6 +1922,13 @@ func (x *QueryReply) GetEffects() *Effects {
 func (x *QueryReply) GetGeneration() uint64 {
 	if x != nil {
 		return x.Generation
+	}
+	return 0
+}
+
+func (x *QueryReply) GetAuthFence() uint64 {
+	if x != nil {
+		return x.AuthFence
 	}
 	return 0
 }
@@ -2662,6 +2688,7 @@ type DecideReply struct {
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	Effects       *Effects               `protobuf:"bytes,3,opt,name=effects,proto3" json:"effects,omitempty"`
 	Generation    uint64                 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"` // of the placement group
+	AuthFence     uint64                 `protobuf:"varint,5,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2720,6 +2747,13 @@ func (x *DecideReply) GetEffects() *Effects {
 func (x *DecideReply) GetGeneration() uint64 {
 	if x != nil {
 		return x.Generation
+	}
+	return 0
+}
+
+func (x *DecideReply) GetAuthFence() uint64 {
+	if x != nil {
+		return x.AuthFence
 	}
 	return 0
 }
@@ -2958,13 +2992,15 @@ const file_txn_proto_rawDesc = "" +
 	"\aeffects\x18\x06 \x03(\v2\x12.pontoonpb.EffectsR\aeffects\x12'\n" +
 	"\x0fextra_revisions\x18\a \x01(\rR\x0eextraRevisions\x12/\n" +
 	"\aholders\x18\b \x03(\v2\x15.pontoonpb.LockHolderR\aholders\x12\x16\n" +
-	"\x06shared\x18\t \x01(\bR\x06shared\"w\n" +
+	"\x06shared\x18\t \x01(\bR\x06shared\"\x96\x01\n" +
 	"\vCommitReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x03 \x01(\x04R\n" +
-	"generation\"\xf3\x01\n" +
+	"generation\x12\x1d\n" +
+	"\n" +
+	"auth_fence\x18\x04 \x01(\x04R\tauthFence\"\xf3\x01\n" +
 	"\rFinishRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x16\n" +
 	"\x06anchor\x18\x02 \x01(\fR\x06anchor\x12\x14\n" +
@@ -2975,7 +3011,7 @@ const file_txn_proto_rawDesc = "" +
 	"\aholders\x18\x06 \x03(\v2\x15.pontoonpb.LockHolderR\aholders\"W\n" +
 	"\vFinishReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\x84\x02\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"\xa3\x02\n" +
 	"\x0eResolveRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12&\n" +
 	"\x04span\x18\x02 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x16\n" +
@@ -2984,7 +3020,9 @@ const file_txn_proto_rawDesc = "" +
 	"\aeffects\x18\x05 \x01(\v2\x12.pontoonpb.EffectsR\aeffects\x12\x1d\n" +
 	"\n" +
 	"drop_lease\x18\x06 \x01(\bR\tdropLease\x12\x1b\n" +
-	"\tlinger_ms\x18\a \x01(\rR\blingerMs\"(\n" +
+	"\tlinger_ms\x18\a \x01(\rR\blingerMs\x12\x1d\n" +
+	"\n" +
+	"auth_fence\x18\b \x01(\x04R\tauthFence\"(\n" +
 	"\fResolveReply\x12\x18\n" +
 	"\adropped\x18\x01 \x01(\bR\adropped\"\xf6\x01\n" +
 	"\fQueryRequest\x12,\n" +
@@ -2994,7 +3032,7 @@ const file_txn_proto_rawDesc = "" +
 	"\x04span\x18\x04 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x0e\n" +
 	"\x02at\x18\x05 \x01(\x03R\x02at\x12\x14\n" +
 	"\x05abort\x18\x06 \x01(\bR\x05abort\x12\x1a\n" +
-	"\bresolved\x18\a \x01(\bR\bresolved\"\xa4\x01\n" +
+	"\bresolved\x18\a \x01(\bR\bresolved\"\xc3\x01\n" +
 	"\n" +
 	"QueryReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
@@ -3002,7 +3040,9 @@ const file_txn_proto_rawDesc = "" +
 	"\aeffects\x18\x03 \x01(\v2\x12.pontoonpb.EffectsR\aeffects\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x04 \x01(\x04R\n" +
-	"generation\"r\n" +
+	"generation\x12\x1d\n" +
+	"\n" +
+	"auth_fence\x18\x05 \x01(\x04R\tauthFence\"r\n" +
 	"\rForgetRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x16\n" +
 	"\x06anchor\x18\x02 \x01(\fR\x06anchor\x12\x1b\n" +
@@ -3056,14 +3096,16 @@ const file_txn_proto_rawDesc = "" +
 	"\vOpenRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12*\n" +
 	"\x06writes\x18\x02 \x03(\v2\x12.pontoonpb.KeySpanR\x06writes\x12\x14\n" +
-	"\x05bytes\x18\x03 \x01(\rR\x05bytes\"\xa5\x01\n" +
+	"\x05bytes\x18\x03 \x01(\rR\x05bytes\"\xc4\x01\n" +
 	"\vDecideReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12,\n" +
 	"\aeffects\x18\x03 \x01(\v2\x12.pontoonpb.EffectsR\aeffects\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x04 \x01(\x04R\n" +
-	"generation\"l\n" +
+	"generation\x12\x1d\n" +
+	"\n" +
+	"auth_fence\x18\x05 \x01(\x04R\tauthFence\"l\n" +
 	"\bDecision\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x16\n" +

@@ -14,6 +14,8 @@ type Owner interface {
 	Descriptor() *ids.Descriptor
 	// Applied returns the greatest index of the log that the replica has applied.
 	Applied() uint64
+	// AppliedAuthFence returns the greatest fence of users and roles in the entries that it has applied.
+	AppliedAuthFence() uint64
 	// Gate says what the pipeline may do now.
 	Gate() Gate
 

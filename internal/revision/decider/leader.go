@@ -39,6 +39,8 @@ type Group interface {
 	Counter() (_ ids.Revision, serving bool)
 	// Allocate is sequencer.Machine.Allocate.
 	Allocate(c exchange.Condition, auth uint64) (current ids.Revision, _ error)
+	// AuthFence returns the fence of users and roles in the catalog, which is at least that of every Allocate so far.
+	AuthFence() uint64
 	// MayStore reports whether the placement rules allow keys of these spans on all nodes of the group.
 	MayStore([]ids.Span) bool
 	// Propose calls done once the command is applied. After an error, it was not appended or the term is over.

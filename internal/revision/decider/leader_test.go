@@ -21,6 +21,7 @@ type group struct {
 	counter     ids.Revision
 	allocateErr error
 	forbids     bool
+	authFence   uint64
 	stored      map[ids.Attempt]*pontoonpb.Decision
 	pending     []func(error)
 	reported    []Unforgotten
@@ -36,6 +37,7 @@ func newGroup(t *testing.T) *group {
 func (g *group) Now() time.Duration            { return g.now }
 func (g *group) Generation() ids.Generation    { return 1 }
 func (g *group) Counter() (ids.Revision, bool) { return g.counter, true }
+func (g *group) AuthFence() uint64             { return g.authFence }
 func (g *group) MayStore([]ids.Span) bool      { return !g.forbids }
 func (g *group) Confirm(done func(error))      { g.pending = append(g.pending, done) }
 func (g *group) Unforgotten(u Unforgotten)     { g.reported = append(g.reported, u) }
@@ -89,6 +91,9 @@ func (g *group) send(call *pontoonpb.DecideCall) *string {
 			return
 		}
 		*got += fmt.Sprintf("%s %d", strings.TrimPrefix(r.Outcome.String(), "OUTCOME_"), r.Revision)
+		if r.AuthFence > 0 {
+			*got += fmt.Sprint(" fence ", r.AuthFence)
+		}
 		for _, w := range r.Effects.GetWrites() {
 			*got += " " + string(w.Key)
 		}
@@ -157,6 +162,14 @@ func TestCommitsOnce(t *testing.T) {
 	if g.counter != 13 || len(g.stored) > 0 || g.leader.Stored() != 0 {
 		t.Errorf("the counter is %d, and %d outcomes with %d bytes remain", g.counter, len(g.stored), g.leader.Stored())
 	}
+}
+
+func TestOutcomeHasAuthFence(t *testing.T) {
+	g := newGroup(t)
+	g.authFence = 7
+	g.expect("COMMITTED 11 fence 7", commitOf(1, 1))
+	g.elect()
+	g.expect("COMMITTED 11 fence 7 x", query(false))
 }
 
 func TestClosedAttemptNeverCommits(t *testing.T) {

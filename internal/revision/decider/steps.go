@@ -36,6 +36,7 @@ func (l *Leader) Serve(r Request) {
 		l.reply(r, pontoonpb.Outcome_OUTCOME_UNKNOWN, 0)
 	case a != nil && a.state == committed:
 		reply := &pontoonpb.DecideReply{Outcome: pontoonpb.Outcome_OUTCOME_COMMITTED, Revision: int64(a.revision)}
+		reply.AuthFence = l.group.AuthFence()
 		if r.Query != nil {
 			reply.Effects = EffectsFor(a.commit.Effects, wire.SpanFromProto(r.Query.Span))
 		}

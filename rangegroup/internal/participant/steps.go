@@ -357,6 +357,7 @@ type Revisions struct {
 	Exchanged ids.Revision    // the sequencer's current revision, if the batch had an exchange
 	Latest    ids.Revision    // Exchanged, or that of the last mutation ahead of the step if that is greater
 	Holder    exchange.Holder // this leader, as it was last registered
+	AuthFence uint64          // at least the fence of users and roles under which any outcome in this range got its revision
 }
 
 // Number completes a step's response and its records. final maps a provisional revision to the real one.
@@ -381,10 +382,12 @@ func (s *Step) Number(revs Revisions, final func(ids.Revision) ids.Revision) {
 		}
 	case *pontoonpb.CommitReply:
 		reply.Outcome, reply.Revision = s.reports.verdict()
+		reply.AuthFence = revs.AuthFence
 	case *pontoonpb.FinishReply:
 		reply.Outcome, reply.Revision = s.reports.verdict()
 	case *pontoonpb.QueryReply:
 		reply.Outcome, reply.Revision = s.reports.verdict()
+		reply.AuthFence = revs.AuthFence
 		if s.reports.record.Committed {
 			reply.Effects = decider.EffectsFor(s.reports.record.Effects, s.queried)
 		}
