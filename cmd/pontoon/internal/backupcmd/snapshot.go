@@ -102,6 +102,7 @@ type saveOptions struct {
 	size     int64
 	contents *pontoonpb.SnapshotContents
 	got      int64
+	gotAt    time.Time // of the last data, or of the command's start
 	// noQuorum says that a node has reported the loss of quorum. stale then accepts a node's own replicas.
 	noQuorum, stale bool
 	part            *os.File // the partial download; its name includes the snapshot's ID
@@ -139,9 +140,10 @@ func (o *saveOptions) save(ctx context.Context) error {
 		})
 	}
 	endpoints := slices.Clone(o.admin.Endpoints)
+	o.gotAt = time.Now()
 	for heard := time.Now(); ; clock.Sleep(ctx, cli.AskLater) {
 		var failures []error
-		without := 0 // nodes that do not have the snapshot
+		var without []string // nodes that do not have the snapshot
 		for i, e := range endpoints {
 			before := o.got
 			err := o.receiveFrom(ctx, e)
@@ -155,22 +157,25 @@ func (o *saveOptions) save(ctx context.Context) error {
 				}
 				return o.finish()
 			case errors.As(err, &gone):
-				without++
+				without = append(without, e)
 			case ctx.Err() != nil || !errors.As(err, &unavailable):
 				return err
 			}
 			failures = append(failures, err)
 			if o.got > before {
 				endpoints[0], endpoints[i], heard = e, endpoints[0], time.Now() // ask it first from now on
+				without = nil                                                   // and once more before giving it up
 				break
 			}
 		}
 		switch {
-		case without == len(endpoints), without > 0 && time.Since(heard) > resumeWait:
+		case len(without) == len(endpoints), len(without) > 0 && time.Since(o.gotAt) > resumeWait:
 			fmt.Fprintln(o.progress.Out, "the interrupted snapshot is no longer on any reachable node: starting a new one")
 			if err := o.startAnew(); err != nil {
 				return err
 			}
+			silent := slices.DeleteFunc(endpoints, func(e string) bool { return slices.Contains(without, e) })
+			endpoints = append(without, silent...) // a frozen node would cost another timeout
 		case o.id == 0 && o.noQuorum && !o.stale && o.scope.Prefix == "":
 			fmt.Fprintln(o.progress.Out, "warning: quorum is lost; saving one node's replicas, which may lack the latest writes; "+
 				"that node logs any writes that it drops to keep transactions whole")
@@ -226,7 +231,8 @@ func (o *saveOptions) receiveFrom(ctx context.Context, endpoint string) error {
 // receive gets as much of the snapshot as the connection allows.
 func (o *saveOptions) receive(ctx context.Context, a *cli.Conn) error {
 	// A node responds several times a second, even while the snapshot waits for its turn. A node that is starting
-	// accepts the connection, and never responds.
+	// accepts the connection, and never responds. Later messages may be far apart, so a node that freezes then is left to
+	// the connection's pings.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	errSilent := status.Errorf(codes.Unavailable, "no response within %v (--command-timeout)", o.admin.Timeout)
@@ -279,6 +285,7 @@ func (o *saveOptions) take(m *pontoonpb.SnapshotSaveResponse) error {
 		if o.got += int64(n); err != nil {
 			return err
 		}
+		o.gotAt = time.Now()
 		got, size := humanize.Bytes(uint64(o.got)), humanize.Bytes(uint64(o.size))
 		text := fmt.Sprintf("revision %d: %s of %s", o.revision, got, size)
 		stage := cli.Stage{Share: float64(o.got) / float64(o.size), Text: text, Done: o.got == o.size}

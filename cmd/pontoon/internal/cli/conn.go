@@ -139,8 +139,7 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 			return cfg, &UsageError{fmt.Errorf("failed to load --cacert, --cert or --key: %w", err)}
 		}
 	}
-	cfg.DialTimeout = o.Timeout // for the login
-	o.etcdctl.into(&cfg)
+	o.etcdctl.into(&cfg, o.Timeout)
 	if owner && len(o.Endpoints) == 1 {
 		return cfg, nil // it needs no login either, which fails without a quorum or with a lost password
 	}

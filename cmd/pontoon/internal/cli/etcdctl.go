@@ -37,11 +37,15 @@ type etcdctlOptions struct {
 // same names there.
 const etcdctlFlag = "etcdctl"
 
+// pingEveryDefault is the shortest interval that gRPC allows. Only pings tell a frozen node from a stream that is slow or
+// rate-limited, and they make a client with several endpoints stop using that node.
+const pingEveryDefault = 10 * time.Second
+
 func (o *etcdctlOptions) register(fs *pflag.FlagSet) {
 	own := pflag.NewFlagSet("", pflag.ContinueOnError)
 	own.DurationVar(&o.dialTimeout, "dial-timeout", 0, "timeout for connecting and authenticating")
-	own.DurationVar(&o.pingEvery, "keepalive-time", 0, "interval between keepalive pings on an idle connection")
-	own.DurationVar(&o.pingTimeout, "keepalive-timeout", 6*time.Second, "timeout for the response to a keepalive ping")
+	own.DurationVar(&o.pingEvery, "keepalive-time", pingEveryDefault, "interval between keepalive pings on an idle connection")
+	own.DurationVar(&o.pingTimeout, "keepalive-timeout", 0, "timeout for the response to a keepalive ping (default: --command-timeout)")
 	own.IntVar(&o.sendMax, "max-request-bytes", 0, "maximum request size in bytes")
 	own.IntVar(&o.receiveMax, "max-recv-bytes", 0, "maximum response size in bytes")
 	AcceptUnits(own, "max-request-bytes")
@@ -86,9 +90,10 @@ func (o *etcdctlOptions) discover(endpoints []string) ([]string, error) {
 }
 
 // into completes the configuration of a client.
-func (o *etcdctlOptions) into(cfg *clientv3.Config) {
-	cfg.DialTimeout = cmp.Or(o.dialTimeout, cfg.DialTimeout)
-	cfg.DialKeepAliveTime, cfg.DialKeepAliveTimeout = o.pingEvery, o.pingTimeout
+func (o *etcdctlOptions) into(cfg *clientv3.Config, commandTimeout time.Duration) {
+	cfg.DialTimeout = cmp.Or(o.dialTimeout, commandTimeout) // for the login
+	cfg.DialKeepAliveTime = o.pingEvery
+	cfg.DialKeepAliveTimeout = cmp.Or(o.pingTimeout, commandTimeout)
 	// The answer about many ranges is larger than what gRPC takes by itself.
 	cfg.DialOptions = append(cfg.DialOptions, grpc.WithDefaultCallOptions(
 		grpc.MaxCallSendMsgSize(cmp.Or(o.sendMax, math.MaxInt32)),
