@@ -13,10 +13,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// copying is like paused, but the stream's transport copies each value.
+// copying is like paused, but the stream's transport copies each value, and its client answers no ping.
 func (s *service) copying(user string, req *pb.WatchCreateRequest) (st *fakeStream, end func()) {
 	ctx := budget.WithParty(context.Background(), budget.Party{User: user})
-	st = openStreamOf(budget.WithHandoff(ctx, &budget.Handoff{Copies: 1}), s.srv, 0)
+	st = openStreamOf(budget.WithHandoff(ctx, &budget.Handoff{Copies: 1, Ping: frozen}), s.srv, 0)
 	st.create(req)
 	<-st.resps
 	time.Sleep(10 * time.Millisecond)
@@ -28,13 +28,22 @@ func watchBytes(memory *budget.Broker) int64 {
 	return all[budget.Watches].Granted
 }
 
+// frozen is the budget.Handoff.Ping of a client that never answers.
+func frozen() <-chan struct{} { return nil }
+
 // occupy takes all the memory for responses that a user may hold, until the returned function is called.
 func occupy(memory *budget.Broker, user string, slow bool) (release func()) {
 	var all []*budget.Response
+	impatient, cancel := context.WithCancel(context.Background())
+	cancel()
 	for bytes := memory.Most(budget.Watches) / 16; bytes >= 16<<10; {
 		r := memory.NewResponse(budget.Party{User: user}, &budget.Handoff{}, slow)
 		all = append(all, r)
+		before := memory.Granted(budget.Watches)
 		if !r.Add(budget.Footprint{Private: bytes}) {
+			_ = r.Reserve(impatient, bytes, time.Unix(int64(len(all)), 0)) // fills the bypass lane
+		}
+		if memory.Granted(budget.Watches) == before {
 			bytes /= 2
 		}
 	}
@@ -224,11 +233,11 @@ func TestFragmentsWaitForMemory(t *testing.T) {
 		time.Sleep(time.Second)
 		s.burst("z", 1, 1)
 		release := occupy(memory, "", false)
-		next := memory.NewResponse(budget.Party{}, &budget.Handoff{}, false)
+		next := memory.NewResponse(budget.Party{}, &budget.Handoff{Ping: frozen}, false)
 		ctx, leave := context.WithCancel(context.Background())
 		go func() {
 			defer next.Release()
-			_ = next.Reserve(ctx, 1<<20) // so that the memory of the first fragment does not go to the second
+			_ = next.Reserve(ctx, 1<<20, time.Now()) // so that the memory of the first fragment does not go to the second
 		}()
 		synctest.Wait()
 		got := len((<-st.resps).Events)

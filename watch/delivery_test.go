@@ -89,6 +89,52 @@ func TestFastClientBesideSlowOnes(t *testing.T) {
 	}
 }
 
+// TestReplayBesidePausedReplays: paused replays of its own user do not delay a client that reads, and stay within the budget.
+func TestReplayBesidePausedReplays(t *testing.T) {
+	const valueBytes, events = 400 << 10, 3
+	for name, c := range map[string]struct {
+		clients int
+		apart   time.Duration
+		ping    func() <-chan struct{}
+	}{
+		"frozen processes, at once":    {clients: 1200, ping: frozen},
+		"frozen processes, one by one": {clients: 60, apart: time.Second, ping: frozen},
+		"blocked applications":         {clients: 1200},
+	} {
+		t.Run(name, func(t *testing.T) {
+			memory := budget.New(64 << 20)
+			inBubble(t, Config{Memory: memory}, func(s *service) {
+				large := s.burst("large", 1, valueBytes)
+				other := s.burst("other", events, valueBytes)
+				replay := func(key string, from ids.Revision, ping func() <-chan struct{}) *fakeStream {
+					transport := &budget.Handoff{Copies: 1, Ping: ping} // with copies, the responses cannot share their memory
+					st := openStreamOf(budget.WithHandoff(context.Background(), transport), s.srv, 0)
+					st.create(&pb.WatchCreateRequest{Key: []byte(key), StartRevision: int64(from)})
+					<-st.resps
+					return st
+				}
+				for range c.clients {
+					st := replay("large", large, c.ping)
+					defer func() { st.cancel(); <-st.ended }()
+					time.Sleep(c.apart)
+				}
+				time.Sleep(5 * time.Second)
+				if bytes, waiting := watchBytes(memory), memory.Waiting(budget.Watches); bytes > memory.Most(budget.Watches)/2 || waiting == 0 {
+					s.t.Errorf("%d bytes are counted, and %d streams wait", bytes, waiting)
+				}
+
+				begun := time.Now()
+				fast := replay("other", other, nil)
+				defer func() { fast.cancel(); <-fast.ended }()
+				s.awaitRevisions(fast, other, events)
+				if took := time.Since(begun); took > time.Second {
+					s.t.Errorf("the replay took %v", took)
+				}
+			})
+		})
+	}
+}
+
 // TestSlowClientWaitsApart: after a large response that took long, a stream's next one needs the memory for slow ones.
 func TestSlowClientWaitsApart(t *testing.T) {
 	memory := budget.New(64 << 20)

@@ -177,6 +177,9 @@ var _ grpcabort.Stream = transportStream{}
 // StreamID implements grpcabort.Stream.
 func (t transportStream) StreamID() uint32 { return t.s.id }
 
+// Ping implements grpcabort.Stream.
+func (t transportStream) Ping() <-chan struct{} { return t.s.conn.probe() }
+
 // Abort implements grpcabort.Stream.
 func (t transportStream) Abort(st *status.Status) { t.s.conn.abort(t.s, st, false) }
 

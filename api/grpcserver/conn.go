@@ -56,6 +56,7 @@ type conn struct {
 	lanes    map[laneKey]*lane // guarded by mu: the lanes in use; see lanes.go
 	draining bool              // guarded by mu: new calls are left to another connection
 	left     bool              // guarded by mu: it is draining, and its last call has ended
+	probed   chan struct{}     // guarded by mu: closed when the probePing in flight is answered; nil without one
 	output                     // guarded by mu
 
 	interrupted interruptedStreams // guarded by mu

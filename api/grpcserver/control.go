@@ -141,6 +141,30 @@ func (p *ping) join(b []byte, pieces []piece) []byte {
 // drainPing is sent after the first GOAWAY. Once it is acknowledged, the client begins no more calls.
 var drainPing = [8]byte{'d', 'r', 'a', 'i', 'n'}
 
+// probePing asks whether the client is running. At most one is in flight.
+var probePing = [8]byte{'p', 'r', 'o', 'b', 'e'}
+
+// probe returns a channel that is closed when the client next answers a probePing.
+func (c *conn) probe() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.probed == nil {
+		c.probed = make(chan struct{})
+		c.out = appendPing(c.out, 0, probePing[:])
+		c.startWriter()
+	}
+	return c.probed
+}
+
+func (c *conn) endProbe() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.probed != nil {
+		close(c.probed)
+		c.probed = nil
+	}
+}
+
 func (c *conn) onPing(f frame, p []byte) error {
 	switch {
 	case f.stream != 0:
@@ -148,8 +172,11 @@ func (c *conn) onPing(f frame, p []byte) error {
 	case len(p) != 8:
 		return breaks(http2.ErrCodeFrameSize, "invalid PING length")
 	case f.flags.Has(http2.FlagPingAck):
-		if [8]byte(p) == drainPing {
+		switch [8]byte(p) {
+		case drainPing:
 			c.srv.run(c.endDrain)
+		case probePing:
+			c.endProbe()
 		}
 		return nil
 	}

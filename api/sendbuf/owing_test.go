@@ -1,12 +1,17 @@
 package sendbuf
 
 import (
+	"context"
+	"net"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/test/bufconn"
 )
 
 // askOwed opens a stream that owes its client a value.
@@ -80,12 +85,65 @@ func TestPausedStreamOutlastsOthersWait(t *testing.T) {
 		for range 40 {
 			r := u.budget.NewResponse(budget.Party{User: "busy"}, &budget.Handoff{}, false)
 			if !r.Add(budget.Footprint{Private: mib}) {
-				go r.Reserve(t.Context(), mib)
+				go r.Reserve(t.Context(), mib, time.Now())
 			}
 		}
 		time.Sleep(2 * OwingStalledAfter)
 		if _, err := paused.Recv(); err != nil || u.budget.Waiting(budget.Watches) == 0 {
 			t.Errorf("beside %d waiting watchers: %v", u.budget.Waiting(budget.Watches), err)
+		}
+	})
+}
+
+// frozenConn stops reading when a channel is closed, like the connection of a suspended process.
+type frozenConn struct {
+	net.Conn
+	frozen, closed <-chan struct{}
+}
+
+func (c frozenConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	select {
+	case <-c.frozen:
+		<-c.closed
+	default:
+	}
+	return n, err
+}
+
+// Suspended clients that owe replays take their user's whole share, but none of the memory by which a client passes them.
+func TestRunningClientPassesSuspendedOnes(t *testing.T) {
+	withRelief(t, func(t *testing.T, u *Tracker) {
+		server, l := newStreamServer(u, false), bufconn.Listen(8<<10)
+		pb.RegisterWatchServer(server, &valueSource{memory: u.budget})
+		go func() { _ = server.Serve(l) }()
+		t.Cleanup(func() {
+			server.Stop()
+			time.Sleep(time.Minute) // for the paced reads
+		})
+		for range 30 {
+			frozen := make(chan struct{})
+			conn, err := grpc.NewClient("passthrough:///node", grpc.WithTransportCredentials(insecure.NewCredentials()),
+				grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+					conn, err := l.DialContext(ctx)
+					return frozenConn{conn, frozen, t.Context().Done()}, err
+				}))
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { _ = conn.Close() })
+			s := askOwed(t, pb.NewWatchClient(conn), 1)
+			close(frozen)
+			create := &pb.WatchCreateRequest{WatchId: 2 * mib, StartRevision: 1}
+			if err := s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(time.Second)
+		begun, waiting := time.Now(), u.budget.Waiting(budget.Watches)
+		_, err := askOwed(t, dialPaced(t, l, fastLink), 2*mib).Recv()
+		if took := time.Since(begun); err != nil || took > 2*time.Second || waiting == 0 {
+			t.Errorf("beside %d waiting streams, the response took %v: %v", waiting, took, err)
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/api/grpcserver/grpcabort"
 	"github.com/pontoon-kv/pontoon/api/grpcserver/grpccompress"
 	"github.com/pontoon-kv/pontoon/api/grpcserver/grpccork"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
@@ -75,6 +76,9 @@ func (u *Tracker) newStream(ss grpc.ServerStream, method string) *countedStream 
 		s.handoff.Copies = 1
 	}
 	s.handoff.Conn = s.conn
+	if stream, ok := grpc.ServerTransportStreamFromContext(ctx).(grpcabort.Stream); ok {
+		s.handoff.Ping = stream.Ping
+	}
 	s.ctx = context.WithValue(budget.WithHandoff(ctx, &s.handoff), streamKey{}, s)
 	return s
 }

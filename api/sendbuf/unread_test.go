@@ -51,7 +51,7 @@ func (s *valueSource) send(out pb.Watch_WatchServer, bytes int64) error {
 		handoff := budget.HandoffOf(ctx)
 		memory := s.memory.NewResponse(budget.Party{}, handoff, false)
 		defer memory.Release()
-		if err := memory.Reserve(ctx, bytes); err != nil {
+		if err := memory.Reserve(ctx, bytes, time.Now()); err != nil {
 			return err
 		}
 		memory.Add(budget.Footprint{Private: bytes})
@@ -189,7 +189,7 @@ func needWatchMemory(t *testing.T, u *Tracker) {
 	go func() {
 		for waiting := true; waiting; time.Sleep(RelieveEvery / 10) {
 			waiter := u.budget.NewResponse(budget.Party{}, &budget.Handoff{}, false)
-			waiting = waiter.Reserve(t.Context(), userShare) == nil
+			waiting = waiter.Reserve(t.Context(), userShare, time.Now()) == nil
 			waiter.Release()
 		}
 	}()

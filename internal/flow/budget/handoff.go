@@ -8,9 +8,11 @@ import (
 // Handoff connects the handler of a watch stream with its transport, across the interceptors between them.
 type Handoff struct {
 	// The transport sets these before the handler starts. Copies is how many copies of large values it makes: 0 if it
-	// encodes them with package kvwire. Conn identifies the client's connection.
+	// encodes them with package kvwire. Conn identifies the client's connection. Ping returns a channel that is closed once
+	// the client has shown that it is running. It is nil if the transport cannot ask.
 	Copies int
 	Conn   any
+	Ping   func() <-chan struct{}
 
 	// The handler sets these for its next message. If Memory pays for the message, Send must not return before the
 	// transport has freed it. More says that another message follows at once, so the transport need not flush.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 )
@@ -16,6 +18,9 @@ import (
 //   - Slow responses get half of the memory, by the same rule. They wait in a queue of their own, which others pass.
 //   - A response that is tiny beside the class passes all queues, while a small reserve lasts.
 //   - One response at a time may exceed the class, so none is too large.
+//   - Paused clients can hold a party's whole share for minutes. So a waiting response may bypass the line, in a quarter of
+//     the memory, once its client has answered a ping. A client can also answer pings and read nothing. Such clients tend to
+//     come together, so of a party's responses that were requested in the same second, one at a time may bypass the line.
 
 // SmallResponse is the size below which a response needs no admission. A stream can have only a few of them in its
 // transport, so they are part of its fixed cost.
@@ -34,6 +39,7 @@ const (
 	promptLane lane = iota
 	slowLane
 	expressLane   // has no queue
+	bypassLane    // takes responses from all queues
 	oversizedLane // only a queue, of the responses that wait for the overdraft
 	lanes
 )
@@ -53,6 +59,8 @@ type sending struct {
 	used      laneBytes // without the overdraft
 	overdraft *Response // the one that exceeds the class, or nil
 	senders   map[Party]*sender
+	// responsive has the waiters that may use the bypass lane, because their clients are running.
+	responsive []*waiter
 }
 
 // sender has the responses of a party.
@@ -61,6 +69,7 @@ type sender struct {
 	waiting   [lanes]int
 	responses int                 // that have not been released
 	values    map[sharedValue]int // the number of responses that hold each value
+	bypassing map[int64]bool      // the cohorts that have a response in the bypass lane
 }
 
 // sharedValue identifies a value by its memory.
@@ -90,6 +99,7 @@ type Response struct {
 	broker *Broker
 	party  Party
 	conn   any
+	ping   func() <-chan struct{} // see Handoff.Ping
 
 	// These are guarded by broker.mu.
 	sender   *sender // nil after Release
@@ -97,14 +107,15 @@ type Response struct {
 	private  int64 // includes reserved
 	reserved int64 // granted to Reserve, and not yet used by Add
 	values   []sharedValue
-	queue    lane // in which it waits
+	queue    lane  // in which it waits
+	cohort   int64 // the second in which it was requested, if it has waited
 }
 
 // NewResponse returns an empty response of a stream, which the caller must release. slow says that its client may take
 // long to read it.
 func (b *Broker) NewResponse(party Party, stream *Handoff, slow bool) *Response {
 	party.copying = stream.Copies > 0
-	r := &Response{broker: b, party: party, conn: stream.Conn}
+	r := &Response{broker: b, party: party, conn: stream.Conn, ping: stream.Ping}
 	if slow {
 		r.lane = slowLane
 	}
@@ -112,7 +123,7 @@ func (b *Broker) NewResponse(party Party, stream *Handoff, slow bool) *Response 
 	defer b.mu.Unlock()
 	senders := b.mu.sending.senders
 	if senders[party] == nil {
-		senders[party] = &sender{values: map[sharedValue]int{}}
+		senders[party] = &sender{values: map[sharedValue]int{}, bypassing: map[int64]bool{}}
 	}
 	r.sender = senders[party]
 	r.sender.responses++
@@ -130,7 +141,10 @@ func (b *Broker) roomLocked(l lane, own, total laneBytes) int64 {
 		otherClasses := b.common() - b.used[Watches].granted.Load()
 		capacity = min(capacity, max(b.share(table[Watches].below)-otherClasses, most/8))
 	}
-	free := capacity - total[promptLane] - total[slowLane]
+	free := capacity - total[promptLane] - total[slowLane] - total[bypassLane]
+	if l == bypassLane {
+		return min(free, capacity/4-total[l]-own[l]) / 2
+	}
 	room := (free - own[promptLane] - own[slowLane]) / 2
 	if l == slowLane {
 		room = min(room, (capacity/2-total[l]-own[l])/2)
@@ -208,12 +222,14 @@ func (r *Response) countLocked(bytes int64) {
 }
 
 // Reserve waits in the broker's line until bytes are reserved for Add, or ctx is done. The response must be empty.
-func (r *Response) Reserve(ctx context.Context, bytes int64) error {
+// requested is when its client asked for the events, or when they happened.
+func (r *Response) Reserve(ctx context.Context, bytes int64, requested time.Time) error {
 	b := r.broker
 	flow := Flow{Client: fmt.Sprint(r.party, r.party.copying)}
 	w := &waiter{grant: Grant{class: Watches, flow: flow}, bytes: bytes, done: make(chan struct{}), response: r}
 	b.mu.Lock()
 	r.queue = r.lane
+	r.cohort = requested.Unix()
 	if r.oversizedLocked(bytes) {
 		r.queue = oversizedLane
 	}
@@ -224,6 +240,9 @@ func (r *Response) Reserve(ctx context.Context, bytes int64) error {
 	b.wakeResponsesLocked()
 	b.mu.Unlock()
 
+	if r.awaitPing(ctx, w) {
+		b.offerBypass(w)
+	}
 	w.sleep(ctx, 0)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -231,15 +250,91 @@ func (r *Response) Reserve(ctx context.Context, bytes int64) error {
 	return ctx.Err()
 }
 
-func (r *Response) leaveLineLocked(w *waiter) {
-	if r.broker.mu.lines[Watches].remove(w) {
-		r.broker.used[Watches].waiting.Add(-1)
-		r.sender.waiting[r.queue]--
+// awaitPing reports whether the client is running, as far as its transport can tell. It gives up when the wait is over.
+func (r *Response) awaitPing(ctx context.Context, w *waiter) bool {
+	if w.served() {
+		return false
+	}
+	if r.ping == nil {
+		return true
+	}
+	select {
+	case <-r.ping():
+		return true
+	case <-w.done:
+	case <-ctx.Done():
+	}
+	return false
+}
+
+func (w *waiter) served() bool {
+	select {
+	case <-w.done:
+		return true
+	default:
+		return false
 	}
 }
 
-// wakeResponsesLocked reserves memory in turns. A queue whose first response does not fit holds up no other.
+// offerBypass lets a waiter use the bypass lane from now on.
+func (b *Broker) offerBypass(w *waiter) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !w.served() {
+		b.mu.sending.responsive = append(b.mu.sending.responsive, w)
+		b.wakeResponsesLocked()
+	}
+}
+
+func (r *Response) leaveLineLocked(w *waiter) {
+	b := r.broker
+	if !b.mu.lines[Watches].remove(w) {
+		return
+	}
+	b.used[Watches].waiting.Add(-1)
+	r.sender.waiting[r.queue]--
+	if i := slices.Index(b.mu.sending.responsive, w); i >= 0 {
+		b.mu.sending.responsive = slices.Delete(b.mu.sending.responsive, i, i+1)
+	}
+}
+
+// reserveLocked ends the wait of a response, with the memory that it has asked for.
+func (r *Response) reserveLocked(w *waiter) {
+	r.leaveLineLocked(w)
+	r.private = w.bytes
+	r.reserved = w.bytes
+	r.countLocked(w.bytes)
+	close(w.done)
+}
+
+// wakeResponsesLocked reserves memory for the responses that can have it now.
 func (b *Broker) wakeResponsesLocked() {
+	b.serveLineLocked()
+	if b.serveBypassLocked() {
+		b.serveLineLocked() // one of them may have held up its queue
+	}
+}
+
+// serveBypassLocked moves waiters to the bypass lane. It reports whether it has moved any.
+func (b *Broker) serveBypassLocked() (moved bool) {
+	all := &b.mu.sending
+	for i := 0; i < len(all.responsive); {
+		w := all.responsive[i]
+		r := w.response
+		if r.sender.bypassing[r.cohort] || !r.fitsLocked(bypassLane, w.bytes) {
+			i++
+			continue
+		}
+		r.lane = bypassLane
+		r.sender.bypassing[r.cohort] = true
+		r.reserveLocked(w) // removes it from the list
+		moved = true
+	}
+	return moved
+}
+
+// serveLineLocked reserves memory in turns. A queue whose first response does not fit holds up no other.
+func (b *Broker) serveLineLocked() {
 	l, all := &b.mu.lines[Watches], &b.mu.sending
 	l.pass++
 	for w := l.next(); w != nil; w = l.next() {
@@ -253,11 +348,7 @@ func (b *Broker) wakeResponsesLocked() {
 			continue
 		}
 		l.serve(w)
-		r.leaveLineLocked(w)
-		r.private = w.bytes
-		r.reserved = w.bytes
-		r.countLocked(w.bytes)
-		close(w.done)
+		r.reserveLocked(w)
 	}
 }
 
@@ -296,6 +387,9 @@ func (r *Response) Release() {
 	r.sender, r.values = nil, nil
 	if all.overdraft == r {
 		all.overdraft = nil
+	}
+	if r.lane == bypassLane {
+		delete(s.bypassing, r.cohort)
 	}
 	s.responses--
 	if s.responses == 0 {
@@ -341,5 +435,5 @@ func (r *Response) blocksLocked(w *waiter) bool {
 		responsible = canEverFit && r.sender != other.sender
 	}
 	onlySlowLaneIsFull := w.bytes <= b.roomLocked(promptLane, own, total)
-	return responsible && (r.lane == slowLane || !onlySlowLaneIsFull)
+	return responsible && (r.lane != promptLane || !onlySlowLaneIsFull)
 }

@@ -26,7 +26,7 @@ func TestResponses(t *testing.T) {
 					defer r.Release()
 					f := Footprint{Private: largest >> rng.IntN(11), Shared: values[rng.IntN(3):]}
 					if !r.Add(f) {
-						if r.Reserve(ctx, f.Bytes()) != nil {
+						if r.Reserve(ctx, f.Bytes(), time.Now()) != nil {
 							return
 						}
 						if !r.Add(f) {
@@ -49,18 +49,21 @@ func TestResponses(t *testing.T) {
 				})
 			}
 			streams.Wait()
-			if b.Granted(Watches) != 0 || b.Waiting(Watches) != 0 || len(b.mu.sending.senders) > 0 {
+			if b.Granted(Watches) != 0 || b.Waiting(Watches) != 0 || len(b.mu.sending.senders)+len(b.mu.sending.responsive) > 0 {
 				t.Fatalf("seed %d: %d bytes are still in use, and %d wait", seed, b.Granted(Watches), b.Waiting(Watches))
 			}
 		})
 	}
 }
 
+// frozen is the Handoff.Ping of a client that never answers.
+func frozen() <-chan struct{} { return nil }
+
 // enqueue puts a response into the line until the test ends. The channel is closed at its turn.
 func enqueue(t *testing.T, r *Response, bytes int64) <-chan struct{} {
 	turn := make(chan struct{})
 	go func() {
-		if r.Reserve(t.Context(), bytes) == nil {
+		if r.Reserve(t.Context(), bytes, time.Now()) == nil {
 			close(turn)
 		}
 	}()
@@ -71,7 +74,7 @@ func enqueue(t *testing.T, r *Response, bytes int64) <-chan struct{} {
 // flood admits responses of 1 MiB until one has to wait. It returns the admitted ones.
 func flood(t *testing.T, b *Broker, user string, slow bool) (admitted []*Response) {
 	for {
-		r := b.NewResponse(Party{User: user}, &Handoff{Conn: len(admitted)}, slow)
+		r := b.NewResponse(Party{User: user}, &Handoff{Conn: len(admitted), Ping: frozen}, slow)
 		if !r.Add(Footprint{Private: 1 << 20}) {
 			enqueue(t, r, 1<<20)
 			return admitted
@@ -105,7 +108,7 @@ func TestResponsesKeepTheirTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := New(256 << 20)
 		admitted := flood(t, b, "a", true)
-		large := b.NewResponse(Party{User: "a"}, &Handoff{}, true)
+		large := b.NewResponse(Party{User: "a"}, &Handoff{Ping: frozen}, true)
 		turn := enqueue(t, large, 3<<20)
 		admitted[0].Release()
 		admitted[1].Release()
@@ -115,6 +118,43 @@ func TestResponsesKeepTheirTurn(t *testing.T) {
 		admitted[2].Release()
 		admitted[3].Release()
 		<-turn
+	})
+}
+
+// TestBypassLane: beside a full share, one response for each second passes the line, within an eighth of the memory.
+func TestBypassLane(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := New(256 << 20)
+		flood(t, b, "a", true)
+		flood(t, b, "a", false)
+		share := b.Granted(Watches)
+		arrive := func(client *Handoff) *Response {
+			r := b.NewResponse(Party{User: "a"}, client, true)
+			enqueue(t, r, 1<<20)
+			return r
+		}
+		expect := func(step string, want int64) {
+			t.Helper()
+			if got := (b.Granted(Watches) - share) >> 20; got != want {
+				t.Errorf("%s: %d responses have passed the line, want %d", step, got, want)
+			}
+		}
+		pong := make(chan struct{})
+		first := arrive(&Handoff{Ping: func() <-chan struct{} { return pong }})
+		expect("before the client has answered", 0)
+		close(pong)
+		synctest.Wait()
+		expect("after it has answered", 1)
+		arrive(&Handoff{})
+		arrive(&Handoff{})
+		expect("in the same second", 1)
+		first.Release()
+		expect("after the first was sent", 1)
+		for range 30 {
+			time.Sleep(time.Second)
+			arrive(&Handoff{})
+		}
+		expect("in many seconds", 14)
 	})
 }
 
@@ -142,7 +182,7 @@ func TestAwaited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := New(256 << 20)
 		admit := func(user string, bytes int64) *Response {
-			r := b.NewResponse(Party{User: user}, &Handoff{}, false)
+			r := b.NewResponse(Party{User: user}, &Handoff{Ping: frozen}, false)
 			if !r.Add(Footprint{Private: bytes}) {
 				enqueue(t, r, bytes)
 			}

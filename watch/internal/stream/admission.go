@@ -40,6 +40,7 @@ type admission struct {
 	wasSlow bool // the last one took longer than slowAfter
 	// replayedBytes is the history that the client has taken since it last asked for a replay.
 	replayedBytes atomic.Int64
+	replayAsked   atomic.Int64 // when that was, in Unix seconds
 }
 
 // waitList has rewound watchers that wait for memory. While it is not empty, a goroutine gives them their turns.
@@ -51,8 +52,9 @@ type waitList struct {
 
 // unadmitted is a rewound watcher, with the size of its next response.
 type unadmitted struct {
-	c     CatchUp
-	bytes int64
+	c         CatchUp
+	bytes     int64
+	requested time.Time
 }
 
 func (u unadmitted) endIfCanceledLocked() (canceled bool) {
@@ -69,6 +71,14 @@ func (a *admission) isSlow(it *item) bool {
 	return startsReplay || a.wasSlow
 }
 
+// requested returns the time for budget.Response.Reserve. Replays that were requested together may be read far apart.
+func (a *admission) requested(it *item) time.Time {
+	if it.replays() {
+		return time.Unix(a.replayAsked.Load(), 0)
+	}
+	return time.Now()
+}
+
 func (st *Stream) newMemory(slow bool) *budget.Response {
 	return st.srv.cfg.Memory.NewResponse(st.admission.party, st.admission.handoff, slow)
 }
@@ -76,6 +86,7 @@ func (st *Stream) newMemory(slow bool) *budget.Response {
 // awaitMemory drops an item and all later ones of its watcher, until there is memory for a response of that size.
 func (st *Stream) awaitMemory(it *item, bytes int64) {
 	slow := st.admission.isSlow(it)
+	requested := st.admission.requested(it)
 	f := st.rewind(it.w, it.first())
 	if f.next == nil {
 		return
@@ -93,7 +104,7 @@ func (st *Stream) awaitMemory(it *item, bytes int64) {
 		kept := slices.DeleteFunc(l.watchers[1:], unadmitted.endIfCanceledLocked)
 		l.watchers = l.watchers[:1+len(kept)]
 	}
-	l.watchers = append(l.watchers, unadmitted{c: c, bytes: bytes})
+	l.watchers = append(l.watchers, unadmitted{c: c, bytes: bytes, requested: requested})
 	if len(l.watchers) == 1 {
 		go func() {
 			for st.giveTurn(l, st.newMemory(slow)) {
@@ -113,7 +124,7 @@ func (st *Stream) giveTurn(l *waitList, memory *budget.Response) (more bool) {
 		endTurn()
 	}
 	st.mu.Unlock()
-	_ = memory.Reserve(ctx, u.bytes) // it fails only if the watcher is canceled, and then Schedule ends the catch-up
+	_ = memory.Reserve(ctx, u.bytes, u.requested) // it fails only if the watcher is canceled, and then Schedule ends the catch-up
 	st.mu.Lock()
 	l.reserved = memory
 	st.mu.Unlock()

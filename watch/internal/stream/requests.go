@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
@@ -292,6 +293,7 @@ func (st *Stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange
 		w.Pos.Store(int64(at))
 	} else if w.Start <= at {
 		st.admission.replayedBytes.Store(0)
+		st.admission.replayAsked.Store(time.Now().Unix())
 	}
 	created := &pb.WatchResponse{Header: st.headerAt(at), WatchId: w.id, Created: true}
 	if err := st.control(created); err != nil {

@@ -67,7 +67,7 @@ func (r *response) deliver() (rest []*event.Released, err error) {
 	for r.continued && errors.Is(err, errNoMemory) { // nothing may come between the fragments of a revision
 		r.release()
 		r.memory = st.newMemory(st.admission.isSlow(it))
-		if err = r.memory.Reserve(st.ctx, r.missing); err == nil {
+		if err = r.memory.Reserve(st.ctx, r.missing, st.admission.requested(it)); err == nil {
 			err = r.build()
 		}
 	}
