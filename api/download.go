@@ -15,7 +15,7 @@ const (
 	// stallMax is how long an operator's client may read nothing while another snapshot waits.
 	stallMax = 10 * time.Second
 	// A tenant's download is aborted once it is exportLagMax behind a rate of exportRateMin bytes per second, because other
-	// tenants wait for it.
+	// tenants may wait for it.
 	exportRateMin = 1 << 20
 	exportLagMax  = 30 * time.Second
 	// limitCheckEvery is how often a download whose client does not read checks its limit.
@@ -31,8 +31,8 @@ var (
 
 // download sends a snapshot in messages of type M.
 //
-// A node makes one snapshot at a time, and a blocked send cannot be interrupted. So the snapshot is made by another
-// goroutine, which can fail and let the next snapshot begin while the send is still blocked.
+// A snapshot holds disk space and memory, and a blocked send cannot be interrupted. So the snapshot is made by another
+// goroutine, which can fail and free them while the send is still blocked.
 type download[M any] struct {
 	send func(M) error
 	// keepAlive makes the message that is sent every keepAliveEvery until the snapshot's first message.

@@ -23,7 +23,7 @@ import (
 // Backup reads the whole cluster at one revision; see backup.Service.
 type Backup interface {
 	Snapshot(ctx context.Context, o backup.Options, use func(*backup.Snapshot) error) error
-	// Contended reports whether a snapshot that is not a tenant's own is waiting for its turn.
+	// Contended reports whether a snapshot that is not a tenant's own is waiting for a download to end.
 	Contended() bool
 	Hash(ctx context.Context, at ids.Revision) (backup.Hash, error)
 }
@@ -42,7 +42,8 @@ const (
 
 // Snapshot implements etcdserverpb.MaintenanceServer.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenance_SnapshotServer) error {
-	ctx := stream.Context()
+	ctx, abort := context.WithCancel(stream.Context())
+	defer abort()
 	if err := s.svc.guard.Checked(ctx); err != nil {
 		return err
 	}
@@ -52,7 +53,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 	d := download[*pb.SnapshotResponse]{send: stream.Send, keepAliveEvery: snapshotWait}
 	d.keepAlive = func() *pb.SnapshotResponse { return message(0, nil) }
 
-	var options backup.Options
+	options := backup.Options{Abort: abort}
 	var messageBytes int
 	switch caller := guard.CallerOf(ctx); {
 	case caller.Tenant != nil:
@@ -123,16 +124,25 @@ func (s *adminServer) SnapshotSave(
 	if r.Namespace && len(r.Prefix) == 0 {
 		return status.Error(codes.InvalidArgument, "pontoon: invalid namespace: expected a prefix")
 	}
-	var read atomic.Int64 // reported once
+	ctx, abort := context.WithCancel(stream.Context())
+	defer abort()
+	// Each of these is reported once.
+	var read atomic.Int64
+	var waiting atomic.Pointer[string]
 	d := download[*pontoonpb.SnapshotSaveResponse]{
 		send: stream.Send, keepAliveEvery: progressEvery, limit: limitStalls(s.svc.backup.Contended),
 	}
 	d.keepAlive = func() *pontoonpb.SnapshotSaveResponse {
-		return &pontoonpb.SnapshotSaveResponse{ReadBytes: read.Swap(0)}
+		m := &pontoonpb.SnapshotSaveResponse{ReadBytes: read.Swap(0)}
+		if reason := waiting.Swap(nil); reason != nil {
+			m.Waiting = *reason
+		}
+		return m
 	}
-	o := backup.Options{Resume: r.Resume, Keep: true, AllowStale: r.AllowStale, Progress: read.Store}
+	o := backup.Options{Resume: r.Resume, Keep: true, AllowStale: r.AllowStale, Progress: read.Store, Abort: abort}
+	o.Waiting = func(reason string) { waiting.Store(&reason) }
 	o.Scope = backup.Scope{Prefix: string(r.Prefix), Namespace: r.Namespace}
-	return d.run(stream.Context(), func(ctx context.Context, offer offerFunc[*pontoonpb.SnapshotSaveResponse]) error {
+	return d.run(ctx, func(ctx context.Context, offer offerFunc[*pontoonpb.SnapshotSaveResponse]) error {
 		return exports{s.svc.backup, s.svc}.Snapshot(ctx, o, func(snap *backup.Snapshot) error {
 			description := &pontoonpb.SnapshotSaveResponse{
 				Id: snap.ID, Revision: int64(snap.Revision), Size: snap.Size, Contents: snap.Contents,

@@ -3,24 +3,19 @@ package backup
 import (
 	"context"
 	"sync"
-	"time"
-
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// export makes a tenant's own snapshot. Tenants have a slot of their own, because the saving semaphore would let them block
+// export makes a tenant's own snapshot. Tenants have a slot of their own, because the operator's would let them block
 // the operator's snapshots, and drop one that waits to be resumed.
-func (s *Service) export(ctx context.Context, t *pontoonpb.AuthTenant, use func(*Snapshot) error) error {
-	return s.exports.run(ctx, string(t.Prefix), func() error {
-		own := &turn{s: s, slot: s.exports.slot}
-		defer own.release()
-		snap, err := s.make(ctx, own, &Options{Scope: Scope{Prefix: string(t.Prefix), Namespace: true}, Tenant: t})
+func (s *Service) export(ctx context.Context, requested Options, use func(*Snapshot) error) error {
+	prefix := string(requested.Tenant.Prefix)
+	o := &Options{Scope: Scope{Prefix: prefix, Namespace: true}, Tenant: requested.Tenant, Abort: requested.Abort}
+	return s.exports.run(ctx, prefix, func() error {
+		d, err := s.prepare(ctx, s.exports.slot, o)
 		if err != nil {
 			return err
 		}
-		defer s.drop(snap)
-		defer s.metrics.did(phaseSend, time.Now(), snap.Size)
-		return use(snap)
+		return s.send(d, o, use)
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -11,7 +12,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -60,24 +60,17 @@ type Config struct {
 
 // Service makes snapshots and hashes of the whole cluster on this node.
 type Service struct {
-	cfg     Config
-	metrics *metrics
-	saving  *slot         // held while a snapshot is made or sent
-	kept    *kept         // guarded by saving: the snapshot retained for a client to resume, or nil
-	hashing chan struct{} // semaphore of capacity 1: held while a hash is computed
-	runs    atomic.Int64  // numbers the directories of sorters
-	exports exportQueue
+	cfg       Config
+	metrics   *metrics
+	saving    *slot         // held while a snapshot of the operator is made
+	hashing   chan struct{} // semaphore of capacity 1: held while a hash is computed
+	runs      atomic.Int64  // numbers the directories of sorters
+	exports   exportQueue
+	downloads *downloads
 
 	ctx    context.Context // ends with the service
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-}
-
-// kept is a snapshot that is retained so that its client can resume an interrupted download. Each interruption makes a
-// new kept.
-type kept struct {
-	snap *Snapshot
-	end  context.CancelFunc // ends the wait
 }
 
 // New makes a service.
@@ -94,33 +87,31 @@ func New(cfg Config) (*Service, error) {
 	}
 	s := &Service{
 		cfg: cfg, metrics: newMetrics(cfg.Registerer),
-		saving: newSlot(), hashing: make(chan struct{}, 1),
+		saving: newSlot(), hashing: make(chan struct{}, 1), downloads: newDownloads(),
 		exports: exportQueue{slot: newSlot(), queued: map[string]chan struct{}{}},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s, nil
 }
 
-// Close removes a snapshot that waits for its reader. Calls that are under way end with their own contexts.
+// Close removes the snapshots that wait for their readers. Calls that are under way end with their own contexts.
 func (s *Service) Close() error {
 	s.cancel()
 	s.wg.Wait()
 	return nil
 }
 
-// sort makes a sorter, which is the caller's to close. It waits for the memory that the sorter takes.
-func (s *Service) sort(ctx context.Context) (*sorter, error) {
+// sort makes a sorter, which is the caller's to close. It waits for the memory that the sorter takes. space limits its files.
+func (s *Service) sort(ctx context.Context, space func() (free, data int64)) (*sorter, error) {
 	g, err := s.sortMemory(ctx)
 	if err != nil {
 		return nil, err
 	}
 	dir := s.cfg.FS.PathJoin(s.cfg.Dir, strconv.FormatInt(s.runs.Add(1), 10))
-	sorted, err := newSorter(s.cfg.FS, dir, s.cfg.MemoryBytes, func() error {
-		if s.cfg.Space == nil {
-			return nil
-		}
-		free, _ := s.cfg.Space()
-		return s.enough(int64(s.cfg.MemoryBytes), free)
+	var sorted *sorter
+	sorted, err = newSorter(s.cfg.FS, dir, s.cfg.MemoryBytes, func() error {
+		free, _ := space()
+		return s.enough(int64(sorted.sorted.BufferedBytes()), free)
 	})
 	sorted.memory = g
 	if err != nil {
@@ -133,20 +124,36 @@ func (s *Service) sortMemory(ctx context.Context) (budget.Grant, error) {
 	return s.cfg.Memory.Take(ctx, budget.Backups, budget.Flow{}, int64(s.cfg.MemoryBytes))
 }
 
+// space is Config.Space with its default.
+func (s *Service) space() (free, data int64) {
+	if s.cfg.Space == nil {
+		return math.MaxInt64, 0
+	}
+	return s.cfg.Space()
+}
+
 func (s *Service) enough(need, free int64) error {
 	if need <= free {
 		return nil
 	}
-	return status.Errorf(codes.ResourceExhausted,
+	return noSpaceError{status.Newf(codes.ResourceExhausted,
 		"pontoon: the snapshot needs %d MiB more in %s, but only %d MiB are free beyond what the node reserves: "+
 			"free disk space, or use another node",
-		need>>20, s.cfg.Dir, max(free, 0)>>20)
+		need>>20, s.cfg.Dir, max(free, 0)>>20)}
 }
+
+// noSpaceError says that the disk has no room for a sorter's files.
+type noSpaceError struct{ status *status.Status }
+
+func (e noSpaceError) Error() string { return e.status.Message() }
+
+// GRPCStatus returns the status for the client.
+func (e noSpaceError) GRPCStatus() *status.Status { return e.status }
 
 // Options say how a snapshot is made.
 type Options struct {
 	Scope Scope
-	// Tenant is set if a tenant saves its own namespace. The other options are then ignored.
+	// Tenant is set if a tenant saves its own namespace. The other options, except Abort, are then ignored.
 	Tenant *pontoonpb.AuthTenant
 	// Resume is the id of a snapshot whose reader was cut off; 0: a new snapshot.
 	Resume uint64
@@ -154,118 +161,96 @@ type Options struct {
 	Keep bool
 	// Progress may be called often, with the bytes that were read of the cluster.
 	Progress func(read int64)
+	// Waiting, if set, is told why the snapshot cannot begin yet.
+	Waiting func(reason string)
+	// Abort, if set, makes the reader of the snapshot fail soon. Without it, the snapshot's files stay until the reader is
+	// done, even if the disk fills up.
+	Abort func()
 	// AllowStale falls back to Config.Local, if there is one, when quorum is lost. Such a snapshot may lack
 	// acknowledged writes, and cannot be resumed. It does not apply with a Scope.
 	AllowStale bool
 }
 
-// keptFor is how long a snapshot waits for its reader to come back.
-const keptFor = 10 * time.Minute
-
-// Snapshot makes a snapshot of the cluster and passes it to use. Snapshots are made one after the
-// other, but one that waits for a range lets others pass. A snapshot contains everything that was acknowledged before its turn came.
+// Snapshot makes a snapshot of the cluster and passes it to use. Snapshots are made one after the other, but one that waits
+// for a range lets others pass, and several can be in use at once. A snapshot contains everything that was acknowledged
+// before its turn came.
 func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) error) error {
 	if o.Tenant != nil {
-		return s.export(ctx, o.Tenant, use)
+		return s.export(ctx, o, use)
 	}
-	own := &turn{s: s, slot: s.saving}
-	defer own.release()
-	if err := own.take(ctx); err != nil {
-		return err
-	}
-	snap := s.takeKept(o)
-	if snap == nil {
-		if o.Resume != 0 {
-			return status.Errorf(codes.FailedPrecondition,
-				"pontoon: snapshot %x is no longer available: start a new one", o.Resume)
-		}
-		local := o.AllowStale && o.Scope.whole() && s.cfg.Local != nil
-		if local && !s.hasQuorum(ctx) {
-			return s.local(ctx, o.Progress, use)
-		}
-		var err error
-		if snap, err = s.make(ctx, own, &o); local && NoQuorum(err) {
-			if err := own.take(ctx); err != nil {
-				return err
-			}
-			return s.local(ctx, o.Progress, use)
-		} else if err != nil {
+	if o.Resume != 0 {
+		d, err := s.resume(ctx, &o)
+		if err != nil {
 			return err
 		}
+		return s.send(d, &o, use)
 	}
-	begun := time.Now()
-	err := use(snap)
-	s.metrics.did(phaseSend, begun, snap.Size)
-	if err == nil || !o.Keep || s.ctx.Err() != nil {
-		s.drop(snap)
+	local := o.AllowStale && o.Scope.whole() && s.cfg.Local != nil
+	if local && !s.hasQuorum(ctx) {
+		return s.local(ctx, &o, use)
+	}
+	d, err := s.prepare(ctx, s.saving, &o)
+	if local && NoQuorum(err) {
+		return s.local(ctx, &o, use)
+	}
+	if err != nil {
 		return err
 	}
-	s.takeKept(Options{}) // of a snapshot that has passed this one
-	wait, end := context.WithCancel(s.ctx)
-	k := &kept{snap, end}
-	s.kept = k
-	s.wg.Go(func() { s.forget(wait, k) })
-	return err
+	return s.send(d, &o, use)
 }
 
-// Contended reports whether a snapshot is waiting for its turn. Tenants' own snapshots have another queue.
+// Contended reports whether a snapshot is waiting for a download to end. Tenants' own snapshots do not count.
 func (s *Service) Contended() bool { return s.saving.waiting.Load() > 0 }
 
-// takeKept returns the kept snapshot if o resumes it, and otherwise drops it. The caller holds the saving semaphore.
-func (s *Service) takeKept(o Options) *Snapshot {
-	k := s.kept
-	if k == nil {
-		return nil
-	}
-	s.kept = nil
-	k.end()
-	if k.snap.ID != o.Resume || k.snap.scope != o.Scope {
-		s.drop(k.snap)
-		return nil
-	}
-	return k.snap
+// prepare makes a snapshot in a slot's turn. The caller must pass the result to send.
+func (s *Service) prepare(ctx context.Context, in *slot, o *Options) (d *download, err error) {
+	err = s.whenRoom(ctx, in, o, func(own *turn) error {
+		snap, err := s.make(ctx, own, o)
+		if err == nil {
+			d = s.newDownload(in, snap, o)
+		}
+		return err
+	})
+	return d, err
 }
 
-// forget drops a snapshot that was not resumed in time.
-func (s *Service) forget(wait context.Context, k *kept) {
-	defer k.end()
-	clock.Sleep(wait, keptFor)
-	s.saving.token <- struct{}{} // not acquire: this is no reason to abort a paused download
-	defer s.saving.release()
-	if s.kept == k {
-		s.kept = nil
-		s.drop(k.snap)
-	}
-}
-
-func (s *Service) drop(snap *Snapshot) {
-	if err := snap.sorted.close(); err != nil {
-		s.cfg.Logger.Warn("failed to remove snapshot files", zap.Error(err))
-	}
-}
-
-// make reads the cluster into sorted runs. If it succeeds, the turn is held.
+// make reads the cluster into sorted runs. The caller holds the turn, and still does if make succeeds.
 func (s *Service) make(ctx context.Context, own *turn, o *Options) (*Snapshot, error) {
-	if err := own.take(ctx); err != nil {
-		return nil, err
-	}
-	if s.cfg.Space != nil && o.Scope.whole() { // a tenant's size is unknown here, but the sorter checks before each spill
-		free, data := s.cfg.Space()
+	if o.Scope.whole() { // a tenant's size is unknown here, but the sorter checks before each spill
+		free, data := s.spaceBesideDownloads()
 		if err := s.enough(data, free); err != nil {
 			return nil, err
 		}
 	}
-	sorted, err := s.sort(ctx)
+	sorted, err := s.sort(ctx, s.spaceBesideDownloads)
 	if err != nil {
 		return nil, err
 	}
 	own.sorted = sorted
 	snap, err := s.read(ctx, own, o)
 	own.sorted = nil
+	if err == nil {
+		err = s.freeMemory(sorted)
+	}
 	if err != nil {
 		return nil, errors.Join(err, sorted.close())
 	}
 	return snap, nil
+}
+
+// freeMemory leaves a complete sorter only the memory to read its records, because its download may take hours. The last
+// records stay in memory if they are few, or if the disk is tight.
+func (s *Service) freeMemory(sorted *sorter) error {
+	free, _ := s.spaceBesideDownloads()
+	buffered := sorted.sorted.BufferedBytes()
+	if buffered > s.cfg.MemoryBytes/downloadsMax && int64(buffered) <= free/2 {
+		if err := sorted.sorted.Evict(); err != nil {
+			return err
+		}
+	}
+	unused := sorted.memory.Bytes() - int64(sorted.sorted.ReadBytes())
+	sorted.memory.Return(max(unused, 0))
+	return nil
 }
 
 // read reads the cluster. Its history is held only while ranges are read.
@@ -303,7 +288,7 @@ func (s *Service) Hash(ctx context.Context, at ids.Revision) (h Hash, err error)
 	case at > 0:
 		c.at = at
 	}
-	sorted, err := s.sort(ctx)
+	sorted, err := s.sort(ctx, s.space)
 	if err != nil {
 		return Hash{}, err
 	}

@@ -13,17 +13,15 @@ import (
 // turnPatience is how long a snapshot keeps its turn while the cluster does not respond.
 const turnPatience = time.Second
 
-// slot admits one snapshot at a time.
+// slot lets one snapshot at a time be made.
 type slot struct {
 	token   chan struct{} // semaphore of capacity 1
-	waiting atomic.Int32
+	waiting atomic.Int32  // the snapshots that wait for a download to end
 }
 
 func newSlot() *slot { return &slot{token: make(chan struct{}, 1)} }
 
 func (s *slot) acquire(ctx context.Context) error {
-	s.waiting.Add(1)
-	defer s.waiting.Add(-1)
 	select {
 	case s.token <- struct{}{}:
 		return nil
@@ -33,6 +31,8 @@ func (s *slot) acquire(ctx context.Context) error {
 }
 
 func (s *slot) release() { <-s.token }
+
+func (s *slot) taken() bool { return len(s.token) > 0 }
 
 // turn is a snapshot's use of a shared slot, and of the memory for sorting. It gives up both while it waits for a range,
 // so that the outage does not delay the snapshots of other keys, and then continues where it stopped.

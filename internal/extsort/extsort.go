@@ -100,6 +100,17 @@ func (s *Sorter) Evict() (err error) {
 	return err
 }
 
+// BufferedBytes returns the size of the records that the next run would take.
+func (s *Sorter) BufferedBytes() int { return s.active.size() }
+
+// Spilled reports whether the sorter has written any file.
+func (s *Sorter) Spilled() bool { return len(s.runs) > 0 }
+
+// ReadBytes returns about how much memory Records needs, including the buffered records.
+func (s *Sorter) ReadBytes() int {
+	return s.BufferedBytes() + len(s.runs)*(keyBufferBytes+valueBufferBytes)
+}
+
 // wait returns the result of the write in flight, if there is one.
 func (s *Sorter) wait() error {
 	if s.written == nil {

@@ -13,6 +13,12 @@ type run struct {
 	keyBytes, valueBytes int64 // the sizes of the two sections
 }
 
+// A cursor reads the two sections of its run through buffers of these sizes.
+const (
+	keyBufferBytes   = 32 << 10
+	valueBufferBytes = 128 << 10
+)
+
 // cursor is a position in a sorted sequence of records.
 type cursor struct {
 	Record
@@ -21,10 +27,10 @@ type cursor struct {
 }
 
 func (r run) cursor(f io.ReaderAt, withValues bool) *cursor {
-	keys := newSection(f, 0, r.keyBytes, 32<<10)
+	keys := newSection(f, 0, r.keyBytes, keyBufferBytes)
 	var values *section
 	if withValues {
-		values = newSection(f, r.keyBytes, r.valueBytes, 128<<10)
+		values = newSection(f, r.keyBytes, r.valueBytes, valueBufferBytes)
 	}
 	c := &cursor{}
 	read := func() error {

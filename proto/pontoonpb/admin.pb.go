@@ -2740,6 +2740,7 @@ type SnapshotSaveResponse struct {
 	Size          int64                  `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"` // of the file, with its checksum
 	Data          []byte                 `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`
 	Contents      *SnapshotContents      `protobuf:"bytes,6,opt,name=contents,proto3" json:"contents,omitempty"` // sent with id; 0.4.0 omits it, and ignores the request's prefix
+	Waiting       string                 `protobuf:"bytes,7,opt,name=waiting,proto3" json:"waiting,omitempty"`   // why the snapshot cannot begin yet; sent once for each reason
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2814,6 +2815,13 @@ func (x *SnapshotSaveResponse) GetContents() *SnapshotContents {
 		return x.Contents
 	}
 	return nil
+}
+
+func (x *SnapshotSaveResponse) GetWaiting() string {
+	if x != nil {
+		return x.Waiting
+	}
+	return ""
 }
 
 // SnapshotContents counts what a snapshot has.
@@ -3120,7 +3128,7 @@ const file_admin_proto_rawDesc = "" +
 	"\vallow_stale\x18\x04 \x01(\bR\n" +
 	"allowStale\x12\x16\n" +
 	"\x06prefix\x18\x05 \x01(\fR\x06prefix\x12\x1c\n" +
-	"\tnamespace\x18\x06 \x01(\bR\tnamespace\"\xc2\x01\n" +
+	"\tnamespace\x18\x06 \x01(\bR\tnamespace\"\xdc\x01\n" +
 	"\x14SnapshotSaveResponse\x12\x1d\n" +
 	"\n" +
 	"read_bytes\x18\x01 \x01(\x03R\treadBytes\x12\x0e\n" +
@@ -3128,7 +3136,8 @@ const file_admin_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04data\x18\x05 \x01(\fR\x04data\x127\n" +
-	"\bcontents\x18\x06 \x01(\v2\x1b.pontoonpb.SnapshotContentsR\bcontents\"^\n" +
+	"\bcontents\x18\x06 \x01(\v2\x1b.pontoonpb.SnapshotContentsR\bcontents\x12\x18\n" +
+	"\awaiting\x18\a \x01(\tR\awaiting\"^\n" +
 	"\x10SnapshotContents\x12\x12\n" +
 	"\x04keys\x18\x01 \x01(\x03R\x04keys\x12\x16\n" +
 	"\x06leases\x18\x02 \x01(\x03R\x06leases\x12\x1e\n" +

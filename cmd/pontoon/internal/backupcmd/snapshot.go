@@ -292,6 +292,8 @@ func (o *saveOptions) take(m *pontoonpb.SnapshotSaveResponse) error {
 		if stage.Done || stage.Share < 0.99 { // the message before the checksum would be rounded to 100%, too
 			o.progress.Tell(stage)
 		}
+	case m.Waiting != "":
+		o.progress.Tell(cli.Stage{Text: "waiting: " + m.Waiting, Open: true, Done: true})
 	case m.ReadBytes > 0:
 		o.progress.Tell(cli.Stage{Text: "reading ranges: " + humanize.Bytes(uint64(m.ReadBytes))})
 	}
