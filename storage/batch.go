@@ -98,7 +98,7 @@ func (b *Batch) Commit(sync bool) error {
 }
 
 func (b *Batch) commit(sync bool) error {
-	b.e.written.Add(uint64(batchOf(b).Len()))
+	b.e.countWritten(uint64(batchOf(b).Len()))
 	if !sync {
 		start := time.Now()
 		err := b.e.guard(func() error { return batchOf(b).Commit(pebble.NoSync) })

@@ -35,6 +35,7 @@ type disk struct {
 	opened    atomic.Bool // e.db is set
 	tight     atomic.Bool // at the last measurement; see diskSpace
 	measuring job
+	filling   chan struct{} // see Engine.Filling
 	presence  presence
 
 	mu      sync.Mutex
@@ -55,6 +56,7 @@ const (
 func newDisk(e *Engine, sums *sumsWriter) *disk {
 	d := &disk{FS: e.fs.FS, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
 	d.unfinished = map[*tableFile]bool{}
+	d.filling = make(chan struct{}, 1)
 	d.measuring.run, d.presence.run = d.measureDepth, d.watchPresence
 	e.IO.Device = d.device()
 	return d

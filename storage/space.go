@@ -34,6 +34,30 @@ func (e *Engine) FollowSpace(liveKeys int64) {
 	e.reclaimer.follow(min(disk.room, e.quotaRoom()))
 }
 
+// The engine reports each 1/fillingShare of its capacity that is written, and at least each fillingBytesMax. Both are a small
+// part of diskio.Reserve.
+const (
+	fillingShare    = 256
+	fillingBytesMin = 64 << 10
+	fillingBytesMax = 64 << 20
+)
+
+// Filling gets a value whenever so much was committed that the owner should measure the free space. A timer is not enough:
+// a burst can use up the reserve of a small disk in milliseconds, and a WAL that cannot be written fails the engine.
+func (e *Engine) Filling() <-chan struct{} { return e.disk.filling }
+
+func (e *Engine) countWritten(bytes uint64) {
+	step := uint64(min(max(e.capacity/fillingShare, fillingBytesMin), fillingBytesMax))
+	total := e.written.Add(bytes)
+	if total/step == (total-bytes)/step {
+		return
+	}
+	select {
+	case e.disk.filling <- struct{}{}:
+	default:
+	}
+}
+
 // diskSpace is one measurement of the disk. If its size is unknown, it has unlimited space and no reserve.
 type diskSpace struct {
 	free    int64 // in the file system

@@ -75,6 +75,31 @@ func TestFullDisk(t *testing.T) {
 	})
 }
 
+// TestBurstStopsWithinReserve: an idle node that is almost full gets puts that would take its reserve between two reports.
+// It has to reject them in time, because it would stop if its WAL could not be written.
+func TestBurstStopsWithinReserve(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		const disk, reserve, valueBytes = 256 << 20, 256 << 20 / 20, 500 << 10
+		var free atomic.Int64
+		free.Store(reserve + 4<<20)
+		c := New(t, Options{Seed: 1, Nodes: 1, Sync: -1, Configure: func(_ int, cfg *node.Config) {
+			cfg.DiskFree = func() (uint64, uint64, error) { return uint64(max(free.Load(), 0)), disk, nil }
+		}})
+		time.Sleep(10 * time.Second)
+		put := &pb.PutRequest{Key: []byte(Key(0)), Value: make([]byte, valueBytes)}
+		for free.Load() > reserve/2 {
+			_, err := c.Node(1).KV().Put(context.Background(), put)
+			if errors.Is(err, rpctypes.ErrGRPCNoSpace) && free.Load() < reserve+1<<20 {
+				return
+			}
+			c.must(err)
+			free.Add(-valueBytes)
+			time.Sleep(time.Millisecond)
+		}
+		t.Error("puts have taken half of the reserve")
+	})
+}
+
 // TestFullDiskOutlivesFailover: the placement leader dies, and its successor does not know yet which nodes
 // are full. Meanwhile the other nodes must not regard them as empty.
 func TestFullDiskOutlivesFailover(t *testing.T) {

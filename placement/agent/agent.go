@@ -58,7 +58,7 @@ func (a *Agent) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, loop := range []func(context.Context){
 		a.runLeaders, a.runDescriptions, a.runReports, a.runMerges, a.runProbes,
-		a.runChecks, a.runSettings, a.runLateCompactions, a.runSplitSearches,
+		a.runChecks, a.runSettings, a.runLateCompactions, a.runSplitSearches, a.runSpaceChecks,
 	} {
 		wg.Go(func() { loop(ctx) })
 	}

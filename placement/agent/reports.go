@@ -31,6 +31,7 @@ type reporter struct {
 	limited bool      // or only because the node needs a larger share of a rate quota
 	scanned time.Time // when a report last visited all ranges led here
 	filling bool      // the last report came early because of heavy writes
+	full    bool      // the node was full at the last report
 	// Above this size and this load, the placement leader wants to know where a range can be split.
 	splitBytes uint64
 	splitLoad  float64
@@ -119,6 +120,7 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 		Node: uint64(a.node), Whole: whole, Version: a.cfg.Version, Features: a.cfg.Features,
 	}
 	a.reportSpace(m)
+	r.full = m.Full
 	m.Quotas, m.QuotaDigest = a.quotaDemand(), a.deps.Quotas.Digest()
 	r.refreshes = 0
 	r.figures(m)

@@ -90,6 +90,19 @@ func (a *Agent) SizeLimit() int64 {
 // CheckSpace checks now whether this node is full, without waiting for the next report.
 func (a *Agent) CheckSpace() { a.measureSpace(a.measureDisk()) }
 
+// runSpaceChecks notices a burst of writes that fills this node. Reports cannot do that: they are due by time, and wait for
+// the placement leader.
+func (a *Agent) runSpaceChecks(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-a.engine.Filling():
+			a.CheckSpace()
+		}
+	}
+}
+
 // measureDisk returns the free space and the capacity of the disk, with a current cost of deletion.
 func (a *Agent) measureDisk() (free, capacity uint64) {
 	a.engine.FollowSpace(a.ranges.LiveKeys())
@@ -134,8 +147,7 @@ func (r *reporter) awaitReport(ctx context.Context) bool {
 	}
 	written := a.engine.Written()
 	leader := a.placement.SequencerNode()
-	full := a.alarms.full()
-	// While the node fills up quickly it checks more often, because the delay is what lets it overshoot its limit.
+	// While the node fills up quickly it reports more often, because until other nodes know, they let it overshoot its limit.
 	for i := 0; r.filling && i < looks; i++ {
 		if !clock.Sleep(ctx, reportEvery/looks/looks) {
 			break
@@ -149,7 +161,7 @@ func (r *reporter) awaitReport(ctx context.Context) bool {
 			return false
 		}
 		r.filling = a.engine.Written()-written > enough
-		if r.filling || a.placement.SequencerNode() != leader || a.alarms.full() != full {
+		if r.filling || a.placement.SequencerNode() != leader || a.alarms.full() != r.full {
 			return true
 		}
 		r.seeding = a.seeding.Load() > 0
