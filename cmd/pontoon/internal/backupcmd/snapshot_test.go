@@ -207,6 +207,19 @@ func TestSaveCompletesOnce(t *testing.T) {
 	}
 }
 
+func TestSaveSaysWhyItWaits(t *testing.T) {
+	var out strings.Builder
+	o := saveOptions{progress: cli.Progress{Out: &out}}
+	for _, m := range []*pontoonpb.SnapshotSaveResponse{{Waiting: "first"}, {}, {Waiting: "second"}} {
+		if err := o.take(m); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if want := "waiting: first\nwaiting: second\n"; out.String() != want {
+		t.Errorf("got %q, want %q", out.String(), want)
+	}
+}
+
 // TestExportFailsClosed tries the ways in which one tenant's file could get all keys. The node ignores prefixes, like 0.4.0.
 func TestExportFailsClosed(t *testing.T) {
 	node, dir := (&snapshotNode{}).serve(t), t.TempDir()
