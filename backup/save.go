@@ -59,6 +59,11 @@ func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *S
 	} else {
 		c.hideCompacted(auth.Floors, o.Scope)
 	}
+	if !o.Scope.withinTenant(auth.Tenants) { // a tenant's start already hides its predecessors
+		if err := s.hideDeleted(ctx, c); err != nil {
+			return nil, err
+		}
+	}
 	collect := collector{sorted: sorted, scope: o.Scope, namespaces: auth.Namespaces(), attached: tenant.Leases{}, blank: []byte{0}}
 	namespaces, err := o.Scope.overlapping(collect.namespaces)
 	if err != nil {

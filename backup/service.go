@@ -44,6 +44,8 @@ type Config struct {
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
 	// Settings returns the quotas and placement rules, for a file of the whole cluster.
 	Settings func(ctx context.Context) (map[string][]byte, error)
+	// TenantDeleted returns the revision in tenancy.DeletionSetting, or 0. It is nil if Cluster has no history before that.
+	TenantDeleted func(ctx context.Context) (ids.Revision, error)
 	// Space returns the bytes that a snapshot may take on the disk, and how much the node's own data takes.
 	// nil: unlimited.
 	Space func() (free, data int64)
@@ -287,6 +289,9 @@ func (s *Service) Hash(ctx context.Context, at ids.Revision) (h Hash, err error)
 		return Hash{}, rpctypes.ErrGRPCCompacted
 	case at > 0:
 		c.at = at
+	}
+	if err := s.hideDeleted(ctx, c); err != nil { // so that the hash is that of a restored snapshot or backup
+		return Hash{}, err
 	}
 	sorted, err := s.sort(ctx, s.space)
 	if err != nil {

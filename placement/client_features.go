@@ -22,6 +22,15 @@ func (c *Client) RequireFeatures(ctx context.Context, features ...string) error 
 	return catalog.Check(features, reply.GetFeatures())
 }
 
+// HasFeature reports whether the cluster has enabled a feature.
+func (c *Client) HasFeature(ctx context.Context, feature string) (bool, error) {
+	err := c.RequireFeatures(ctx, feature)
+	if status.Code(err) == codes.FailedPrecondition {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 // FinishUpgrade enables the features of this release. From then on, no node of an older release can rejoin. It fails
 // (FailedPrecondition) if a node is unreachable, runs an older release, or lacks disk space.
 func (c *Client) FinishUpgrade(ctx context.Context) error {

@@ -6,6 +6,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -40,6 +41,16 @@ func (c tenantCalls) NewStart(ctx context.Context) (int64, error) {
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
+}
+
+func (c tenantCalls) NewDeletion(ctx context.Context) (ids.Revision, error) {
+	enabled, err := c.HasFeature(ctx, catalog.FeatureDeletedHistory)
+	if !enabled {
+		return 0, err
+	}
+	// The current revision would not do: a compaction keeps the tombstones at its own revision, and they name keys.
+	revision, err := c.NewStart(ctx)
+	return ids.Revision(revision), err
 }
 
 func (c tenantCalls) FloorsVersion() uint64 { return c.session.Fresh().FloorsVersion }

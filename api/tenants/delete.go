@@ -36,6 +36,8 @@ const (
 	leasesPerStep = 32
 )
 
+const historyStays = "automatic compaction is off, so the tenant's history stays on disk until you run `etcdctl compaction` as root"
+
 // TenantDelete implements pontoonpb.TenantsServer.
 func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteRequest) (*pontoonpb.TenantDeleteResponse, error) {
 	c, err := s.deps.Users(ctx)
@@ -68,6 +70,9 @@ func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteReq
 	maps.Copy(removals, settings)
 	resp := &pontoonpb.TenantDeleteResponse{Tenant: t, Settings: slices.Sorted(maps.Keys(removals))}
 	resp.Retires = s.ask(ctx, s.deps.Placement.Retires) == nil
+	if !s.deps.AutoCompaction {
+		resp.Warnings = []string{historyStays}
+	}
 	// An outage of the adoption records must not delay the lockout. An adoption that is copying has closed the prefix.
 	optional, cancel := s.briefly(ctx)
 	defer cancel()
@@ -175,12 +180,23 @@ func (s *Service) removeRecord(ctx context.Context, t *pontoonpb.AuthTenant) err
 	if err != nil {
 		return err
 	}
-	removals, err := s.endingRules(ctx, t, stored)
+	changes, err := s.endingRules(ctx, t, stored)
 	if err != nil {
 		return err
 	}
-	maps.Copy(removals, removalsOf(c, closed, stored))
-	_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove", Settings: removals}, t)
+	maps.Copy(changes, removalsOf(c, closed, stored))
+	var deleted ids.Revision
+	err = s.ask(ctx, func(ctx context.Context) (err error) {
+		deleted, err = s.deps.Placement.NewDeletion(ctx)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if deleted > 0 {
+		changes[tenancy.DeletionSetting] = tenancy.FormatDeletion(deleted)
+	}
+	_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove", Settings: changes}, t)
 	return err
 }
 

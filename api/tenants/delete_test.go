@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -37,6 +38,8 @@ type withSettings struct {
 }
 
 func (p withSettings) Retires(context.Context) error { return p.retires }
+
+func (withSettings) NewDeletion(context.Context) (ids.Revision, error) { return 0, nil }
 
 func (p withSettings) CurrentSettings(context.Context) (map[string][]byte, error) {
 	return p.settings, nil

@@ -118,7 +118,7 @@ func (a *Archive) chooseBase(ctx context.Context, o *Options, p *position, newes
 		return full("the cluster has no record of the previous backup, so its data may have been rolled back")
 	}
 	p.tip = newest
-	if o.Full {
+	if o.Full && !o.needsIncrement(newest) {
 		return nil
 	}
 	if !slices.Equal(newest.Recipients, o.Recipients) {
@@ -200,6 +200,9 @@ func (a *Archive) begin(ctx context.Context, o *Options, p *position, held ids.R
 		// between that backup and the compaction floor would be lost.
 		r.Floor = min(r.Floor, held)
 	}
+	if r.Base == 0 {
+		r.Floor = max(r.Floor, o.tenantDeleted)
+	}
 	r.Floor = max(r.Floor, 1) // no version has revision 1, which is that of an empty store
 	r.Seq = p.seq(r.Revision, r.Base)
 	if r.Revision < p.newest() {
@@ -250,7 +253,8 @@ func (r *run) resume(ctx context.Context, least ids.Revision) (*run, error) {
 		if err := r.a.getJSON(ctx, name, old); err != nil || walltime.Elapsed(old.Time, r.o.Wall.Now(), runMax) {
 			continue // it was finished meanwhile, or its pieces may be deleted
 		}
-		if old.Revision < least || !old.standsInFor(r) {
+		hasDeletedTenant := old.Base == 0 && old.Floor < r.o.tenantDeleted
+		if old.Revision < least || hasDeletedTenant || !old.standsInFor(r) {
 			continue
 		}
 		held, err := r.o.Cluster.PutHold(ctx, old.Hold, runHoldTTL, holdNote)

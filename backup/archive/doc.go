@@ -45,6 +45,7 @@
 //   - D8: an incomplete backup is never among the complete ones, and is never a base.
 //   - D9: a writer checks the versions of a piece as its readers do. An unchecked chain is replaced by the next
 //     scheduled backup, and kept until then; see unchecked.go.
+//   - D10: a full backup has no history from before the last deletion of a tenant; see deleted.go.
 //
 // # Where to start reading
 //

@@ -49,10 +49,10 @@ func (a *Archive) RunIncomplete(ctx context.Context, o Options) (*Manifest, erro
 	}
 	ctx, cancel := context.WithTimeout(ctx, runMax)
 	defer cancel()
-	if err := o.prepare(); err != nil {
+	if err := o.prepare(ctx); err != nil {
 		return nil, err
 	}
-	o.Full, o.Moments = true, nil
+	o.Full, o.HoldFor, o.Moments = true, 0, nil
 	r := a.Incomplete().newRun(&o, &position{})
 	_, err := o.Cluster.PutHold(ctx, r.Hold, runHoldTTL, holdNote)
 	if err != nil {
@@ -63,7 +63,7 @@ func (a *Archive) RunIncomplete(ctx context.Context, o Options) (*Manifest, erro
 	if r.Revision, r.Floor, err = o.Cluster.Confirm(ctx); err != nil {
 		return nil, err
 	}
-	r.Time, r.Floor = o.Wall.Now().UTC(), max(r.Floor, 1)
+	r.Time, r.Floor = o.Wall.Now().UTC(), max(r.Floor, o.tenantDeleted, 1)
 	gaps, leases, err := r.probe(ctx)
 	if gaps == nil {
 		return nil, err

@@ -58,6 +58,8 @@ type Manifest struct {
 	// LastWrite is at or above the newest version in this backup and those that it builds on. It is below Revision if no key
 	// has the last revisions, as after a failover. Releases up to 0.8.0 wrote none.
 	LastWrite ids.Revision `json:"last_write,omitempty"`
+	// TenantDeleted is the last deletion of a tenant before the backup began; see deleted.go.
+	TenantDeleted ids.Revision `json:"tenant_deleted,omitempty"`
 }
 
 func (m *Manifest) ref() Ref { return Ref{Revision: m.Revision, Base: m.Base, Seq: m.Seq} }

@@ -193,6 +193,9 @@ func (a *Archive) point(
 			p.suspect = !a.markedRestorable(ctx, m.ref())
 		}
 		p.addLeases(m)
+		if m.TenantDeleted <= at {
+			p.Floor = max(p.Floor, m.TenantDeleted)
+		}
 		var l layer
 		l, open = m.cover(open)
 		for _, part := range l {

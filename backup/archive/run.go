@@ -56,6 +56,8 @@ type Options struct {
 	// Progress is called from one goroutine at a time.
 	Progress func(Progress)
 	Logger   *zap.Logger
+
+	tenantDeleted ids.Revision // set by prepare
 }
 
 // ErrPlaintext is the error of Run for an unencrypted backup to an encrypted location.
@@ -109,16 +111,27 @@ type run struct {
 //
 // The backup is an increment only if the last one is proven to be of the cluster's history, has the same
 // recipients, and passes a check of its chain. Otherwise it is full. So is the first scheduled backup on a chain
-// whose order is unchecked.
+// whose order is unchecked. An increment precedes a requested full backup that would lose held points in time; see deleted.go.
 //
 // After an error, a call on any node resumes where this one was, within a few minutes.
 func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	ctx, cancel := context.WithTimeout(ctx, runMax)
 	defer cancel()
-	if err := o.prepare(); err != nil {
+	if err := o.prepare(ctx); err != nil {
 		return nil, err
 	}
-	at, err := a.locate(ctx, &o)
+	// There are at most two increments: an interrupted one, and one that reaches the deletion.
+	for {
+		m, err := a.runOnce(ctx, &o)
+		if err != nil || !o.Full || m.Base == 0 {
+			return m, err
+		}
+	}
+}
+
+// runOnce makes one backup.
+func (a *Archive) runOnce(ctx context.Context, o *Options) (*Manifest, error) {
+	at, err := a.locate(ctx, o)
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +143,7 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 			return nil, fmt.Errorf("failed to hold history: %w", err)
 		}
 	}
-	r, err := a.begin(ctx, &o, at, held)
+	r, err := a.begin(ctx, o, at, held)
 	if err != nil {
 		return nil, err
 	}
@@ -157,10 +170,13 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	return m, r.end(ctx, m)
 }
 
-// prepare validates and normalizes the options.
-func (o *Options) prepare() error {
-	_, err := ParseRecipients(o.Recipients)
+// prepare validates, normalizes and completes the options.
+func (o *Options) prepare(ctx context.Context) (err error) {
+	if _, err := ParseRecipients(o.Recipients); err != nil {
+		return err
+	}
 	o.Recipients = recipientSet(o.Recipients)
+	o.tenantDeleted, err = lastDeletion(ctx, o)
 	return err
 }
 
@@ -226,7 +242,7 @@ func (r *run) manifest(ctx context.Context) (*Manifest, error) {
 		Format: format, Cluster: r.Cluster, Revision: r.Revision, Base: r.Base, Time: r.Time,
 		Pieces: compact(r.Pieces), Seq: r.Seq, History: r.History, Origin: r.at.evidence.origin(),
 		Token: r.Token, Parent: r.Parent, Recipients: r.Recipients, Order: orderOf(r.Pieces, r.at.base),
-		LastWrite: r.lastWrite(),
+		LastWrite: r.lastWrite(), TenantDeleted: r.o.tenantDeleted,
 	}
 	// A lease that is granted later than this has no key at the revision.
 	err := r.listLeases(ctx, m)

@@ -23,6 +23,8 @@ type Placement interface {
 	Confirm(context.Context) (current, floor ids.Revision, err error)
 	// NewStart returns a revision for a pontoonpb.TenantStart.
 	NewStart(context.Context) (int64, error)
+	// NewDeletion returns a revision for DeletionSetting, or 0 until the upgrade from 0.9.0 is finished.
+	NewDeletion(context.Context) (ids.Revision, error)
 	// FloorsVersion is the newest version of the floors that an exchange has reported.
 	FloorsVersion() uint64
 	// FloorsSince may be served by a replica that is behind.

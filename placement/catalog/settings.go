@@ -36,6 +36,9 @@ func (k *Catalog) putSettings(settings map[string][]byte) (records []Record) {
 		return nil
 	}
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		if k.lowersDeletion(name, settings[name]) {
+			continue
+		}
 		s := &pontoonpb.SettingRecord{Name: name, Value: settings[name]}
 		stored := settingRecord(s)
 		if k.storeSetting(s); len(s.Value) == 0 {
@@ -47,6 +50,15 @@ func (k *Catalog) putSettings(settings map[string][]byte) (records []Record) {
 	}
 	k.settingsVersion++
 	return append(records, k.counters())
+}
+
+// lowersDeletion reports whether a setting records an earlier deletion of a tenant than the stored one. Concurrent deletions
+// can finish in any order.
+func (k *Catalog) lowersDeletion(name string, value []byte) bool {
+	if name != tenancy.DeletionSetting || !k.Has(FeatureDeletedHistory) {
+		return false
+	}
+	return tenancy.ParseDeletion(value) < tenancy.ParseDeletion(k.settings[name])
 }
 
 func (k *Catalog) storeSetting(s *pontoonpb.SettingRecord) {

@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/undecided"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -47,6 +48,10 @@ func (f *frontend) backupConfig() backup.Config {
 		Settings: func(ctx context.Context) (map[string][]byte, error) {
 			all, err := n.client.CurrentSettings(ctx)
 			return setting.Portable(all), err
+		},
+		TenantDeleted: func(ctx context.Context) (ids.Revision, error) {
+			settings, err := n.client.SettingsUnder(tenancy.DeletionSetting)(ctx)
+			return tenancy.ParseDeletion(settings[tenancy.DeletionSetting]), err
 		},
 		Space:  func() (free, data int64) { return n.agent.SpareBytes() }, // the agent is made later
 		Rooms:  func(ctx context.Context) backup.Rooms { return f.services.Rooms(ctx) },

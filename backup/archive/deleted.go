@@ -1,0 +1,32 @@
+package archive
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// A full backup is compacted to the last deletion of a tenant, so that pruning eventually removes the tenant's values. An
+// increment keeps all its points in time. It only records the deletion, and a restore of a later point is compacted to it.
+
+// lastDeletion returns the revision of the last deletion of a tenant, or 0. Backups that begin later are at or above it.
+func lastDeletion(ctx context.Context, o *Options) (ids.Revision, error) {
+	settings, err := o.Witness.Settings(ctx)
+	if err != nil {
+		return 0, fmt.Errorf("failed to read the cluster's settings: %w", err)
+	}
+	deleted := tenancy.ParseDeletion(settings[tenancy.DeletionSetting])
+	if deleted <= 0 {
+		return 0, nil
+	}
+	current, _, err := o.Cluster.Confirm(ctx)
+	return min(deleted, current), err // root can store any value
+}
+
+// needsIncrement reports whether a full backup would lose points in time that a schedule holds: those between the last
+// backup and the deletion of a tenant.
+func (o *Options) needsIncrement(last *Manifest) bool {
+	return o.HoldFor > 0 && last.Revision < o.tenantDeleted
+}
