@@ -61,6 +61,9 @@ func (a *Archive) locate(ctx context.Context, o *Options) (p *position, err erro
 	if err := a.claim(ctx, cluster, newest); err != nil {
 		return nil, err
 	}
+	if err := p.evidence.ensureSecret(ctx, o); err != nil {
+		return nil, err
+	}
 	if len(p.refs) == 0 {
 		return p, nil
 	}
@@ -250,7 +253,7 @@ func (r *run) resume(ctx context.Context, least ids.Revision) (*run, error) {
 	slices.Sort(names)
 	for _, name := range slices.Backward(names) {
 		old := &run{a: r.a, o: r.o, at: r.at, name: name}
-		if err := r.a.getJSON(ctx, name, old); err != nil || walltime.Elapsed(old.Time, r.o.Wall.Now(), runMax) {
+		if err := old.load(ctx); err != nil || walltime.Elapsed(old.Time, r.o.Wall.Now(), runMax) {
 			continue // it was finished meanwhile, or its pieces may be deleted
 		}
 		hasDeletedTenant := old.Base == 0 && old.Floor < r.o.tenantDeleted

@@ -18,7 +18,8 @@
 //	cluster.json                                the cluster that the archive belongs to
 //	latest.json                                 the newest backup, so that its loss is detected
 //	manifests/NAME.json                         a backup
-//	data/FROM-TO/SPAN-RANDOM.zst[.age]          a piece; see piece.go
+//	data/FROM-TO/SPAN-RANDOM.zst                a piece; see piece.go
+//	data/FROM-TO/RANDOM.zst.age                 an encrypted piece
 //	data/FROM-TO/users-RANDOM.json[.age]        users and roles; see users.go
 //	data/FROM-TO/settings-RANDOM.json[.age]     quotas and other settings; see settings.go
 //	unfinished/REVISION-BASE-RUN.json           a backup that is being made, with its pieces so far
@@ -46,6 +47,7 @@
 //   - D9: a writer checks the versions of a piece as its readers do. An unchecked chain is replaced by the next
 //     scheduled backup, and kept until then; see unchecked.go.
 //   - D10: a full backup has no history from before the last deletion of a tenant; see deleted.go.
+//   - D11: without an identity, an encrypted backup reveals no key, tenant or user name; see seal.go.
 //
 // # Where to start reading
 //

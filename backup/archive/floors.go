@@ -9,11 +9,11 @@ import (
 )
 
 // floorsDigest returns the value of Users.Floors.
-func floorsDigest(m *Manifest, auth *etcdfile.Auth) string {
+func floorsDigest(salt string, auth *etcdfile.Auth) string {
 	if len(auth.Tenants) == 0 {
 		return ""
 	}
-	return shortHash(fmt.Sprintf("%s %x", m.History, auth.Floors))
+	return shortHash(fmt.Sprintf("%s %x", salt, auth.Floors))
 }
 
 // withFloors gives the tenants of a point the floors that a backup has recorded, which must not be older than the point.

@@ -52,6 +52,9 @@ func (s KeySpan) span() ids.Span { return ids.Span{Start: s.Start, End: s.End} }
 
 // String describes the keys as a client knows them.
 func (s KeySpan) String() string {
+	if len(s.Start) == 0 { // the manifest is locked
+		return "a span of keys (--identity shows it)"
+	}
 	from, to := "the first key", "the last key"
 	if !bytes.Equal(s.Start, ids.UserSpace.Start) {
 		from = fmt.Sprintf("%q", ids.EtcdKey(s.Start))

@@ -141,6 +141,9 @@ func (r *run) trim(ctx context.Context) error {
 	used := map[string]bool{}
 	for _, ref := range slices.Backward(refs) {
 		m, err := r.a.Manifest(ctx, ref)
+		if err == nil {
+			m.unsealAsWriter(r.at.evidence.secret)
+		}
 		switch {
 		case isDamaged(err):
 			dropped = append(dropped, ref)
@@ -148,7 +151,7 @@ func (r *run) trim(ctx context.Context) error {
 			return err
 		case m.Gaps == nil:
 			return errCompleteInside
-		case len(kept) < incompleteMax, len(kept) == incompleteMax && !m.Gaps.covers(kept[0].Gaps):
+		case len(kept) < incompleteMax, len(kept) == incompleteMax && m.mayHaveMoreThan(kept[0]):
 			kept = append(kept, m)
 			for _, f := range m.files() {
 				used[f.name] = true
@@ -171,6 +174,11 @@ func (r *run) trim(ctx context.Context) error {
 		return r.a.store.Delete(ctx, o.Name)
 	}
 	return errors.Join(r.a.store.List(ctx, dataDir, remove), r.a.store.List(ctx, unfinishedDir, remove))
+}
+
+// mayHaveMoreThan reports whether an incomplete backup may have something that another one lacks.
+func (m *Manifest) mayHaveMoreThan(other *Manifest) bool {
+	return m.locked() || other.locked() || !m.Gaps.covers(other.Gaps)
 }
 
 // subStore is the part of a store below incompleteDir.

@@ -153,8 +153,8 @@ func (c *leaseOutage) Writers(d *ids.Descriptor) []ids.NodeID {
 	return c.outage.Writers(d)
 }
 
-func (c *leaseOutage) options() Options {
-	o := c.outage.options()
+func (c *leaseOutage) options(keys ...*age.HybridIdentity) Options {
+	o := c.outage.options(keys...)
 	o.Cluster, o.Nodes = c, c
 	o.LeasesIn = func(ctx context.Context, span ids.Span) ([]Lease, error) {
 		some := slices.DeleteFunc(slices.Clone(c.leases), func(l Lease) bool { return !span.Contains(ids.LeaseKey(l.ID)) })
@@ -173,9 +173,10 @@ func TestIncompleteBackupKeepsLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		keys, a := newOutage()
 		keys.lost = nil
+		id := newIdentity(t) // the cluster has to unseal the earlier manifests
 		lease := func(id, ttl int64) Lease { return Lease{ID: id, TTL: ttl} }
 		c := &leaseOutage{outage: keys, leases: []Lease{lease(0x01, 100), lease(0x02, 100), lease(0x11, 200), lease(0x21, 300)}}
-		save(t, a, c.options())
+		save(t, a, c.options(id))
 		c.leases = []Lease{lease(0x01, 100), lease(0x03, 400), lease(0x11, 200), lease(0x12, 500), lease(0x21, 300), lease(0x22, 600)}
 		want := []Lease{lease(0x01, 100), lease(0x03, 400), lease(0x11, 200), lease(0x21, 300), lease(0x22, 600)}
 		for _, step := range []struct {
@@ -187,10 +188,10 @@ func TestIncompleteBackupKeepsLeases(t *testing.T) {
 		} {
 			c.write(1)
 			c.lostLeases = step.lost
-			if m, err := a.RunIncomplete(t.Context(), c.options()); m == nil {
+			if m, err := a.RunIncomplete(t.Context(), c.options(id)); m == nil {
 				t.Fatalf("no incomplete backup: %v", err)
 			}
-			p, err := a.Incomplete().Point(t.Context(), ids.UserSpace, 0)
+			p, err := New(a.store, id).Incomplete().Point(t.Context(), ids.UserSpace, 0)
 			if err != nil || !slices.Equal(p.Leases, want) || !p.Gaps.Leases || p.Gaps.String() != step.gaps {
 				t.Fatalf("without %x: %+v, %v", step.lost, p, err)
 			}
@@ -226,10 +227,11 @@ func TestNoIncompleteBackupWithoutOutage(t *testing.T) {
 func TestIncompleteBackupsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, a := newOutage()
+		id := newIdentity(t) // the cluster has to unseal the gaps
 		var best *Manifest
 		for i := range 10 {
 			c.write(i % 2) // some share a revision
-			if m := c.saveRest(t); i == 3 {
+			if m := c.saveRest(t, id); i == 3 {
 				best, c.lost = m, []int{2, 6}
 			}
 		}
@@ -243,7 +245,7 @@ func TestIncompleteBackupsAreLimited(t *testing.T) {
 			t.Errorf("%d files, %+v: %v", n, v, err)
 		}
 		c.lost = []int{0, 2, 4, 6}
-		if m, err := a.RunIncomplete(t.Context(), c.options()); err == nil {
+		if m, err := a.RunIncomplete(t.Context(), c.options(id)); err == nil {
 			t.Errorf("a backup of nothing: %+v", m)
 		}
 	})

@@ -63,11 +63,13 @@ func (r *run) listLeases(ctx context.Context, m *Manifest) (err error) {
 func (r *run) carryLeases(ctx context.Context, complete *Manifest, gaps []LeaseGap) (carried []Lease, err error) {
 	var known []Lease // newest first
 	if complete != nil {
+		complete.unsealAsWriter(r.at.evidence.secret)
 		known = complete.Leases
 	}
 	if n := len(r.at.refs); n > 0 && len(gaps) > 0 && (complete == nil || r.at.newest() >= complete.Revision) {
 		switch last, err := r.a.Manifest(ctx, r.at.refs[n-1]); {
 		case err == nil:
+			last.unsealAsWriter(r.at.evidence.secret)
 			known = slices.Concat(last.Leases, known) // the outage may have grown since
 		case !isDamaged(err):
 			return nil, err

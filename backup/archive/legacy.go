@@ -16,7 +16,7 @@ func (m *Manifest) legacy() bool { return m.History == "" }
 // checkLegacy checks a manifest without a checksum for the redundancy that it has. A corrupt time, lease or
 // compaction floor can go undetected.
 func (m *Manifest) checkLegacy() error {
-	if !m.legacy() || m.Seq != 0 || m.Parent != "" || m.Settings != nil {
+	if !m.legacy() || m.Seq != 0 || m.Parent != "" || m.Settings != nil || m.Format == sealedFormat || m.locked() {
 		return errors.New("the checksum is missing: the file is corrupt")
 	}
 	if m.Format < 1 || m.Time.IsZero() {

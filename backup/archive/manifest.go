@@ -15,8 +15,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// format is the version of manifests. A reader refuses a later one. Fields that an earlier release can ignore
-// do not change it, so that backups stay readable after a rollback.
+// format is the version of manifests that are complete and not sealed. A reader refuses a version that it does not know.
+// Fields that an earlier release can ignore do not change it, so that backups stay readable after a rollback.
 const format = 1
 
 // Manifest describes a backup.
@@ -60,6 +60,8 @@ type Manifest struct {
 	LastWrite ids.Revision `json:"last_write,omitempty"`
 	// TenantDeleted is the last deletion of a tenant before the backup began; see deleted.go.
 	TenantDeleted ids.Revision `json:"tenant_deleted,omitempty"`
+	// Sealed has the spans of Pieces and Gaps, and the leases, unless they were decrypted; see seal.go.
+	Sealed *Sealed `json:"sealed,omitempty"`
 }
 
 func (m *Manifest) ref() Ref { return Ref{Revision: m.Revision, Base: m.Base, Seq: m.Seq} }
@@ -143,11 +145,14 @@ func (m *Manifest) Changed() (n int) {
 }
 
 // check verifies that the pieces cover all keys without overlap, and that each either continues from the base backup or
-// has the whole history.
+// has the whole history. Only its checksum protects a locked manifest.
 func (m *Manifest) check() error {
-	if m.Format > format && (m.Format != incompleteFormat || m.Gaps == nil) {
+	if m.Format > sealedFormat || m.Format == incompleteFormat && m.Gaps == nil {
 		return fmt.Errorf("unsupported format %d: this release reads formats up to %d; use a newer release",
-			m.Format, format)
+			m.Format, sealedFormat)
+	}
+	if m.locked() {
+		return nil
 	}
 	end := ids.UserSpace.Start
 	for i := range m.Pieces {
@@ -255,14 +260,17 @@ func (a *Archive) refs(ctx context.Context, dir string) (out []Ref, err error) {
 // Backups lists all backups, oldest first.
 func (a *Archive) Backups(ctx context.Context) ([]Ref, error) { return a.refs(ctx, manifestsDir) }
 
-// Manifest reads a backup's manifest and checks it.
+// Manifest reads a backup's manifest and checks it. Without a matching identity, a sealed manifest stays locked.
 func (a *Archive) Manifest(ctx context.Context, r Ref) (*Manifest, error) {
 	m := &Manifest{}
 	checksummed, err := a.readJSON(ctx, r.name(manifestsDir), m)
 	if err != nil {
 		return nil, err
 	}
-	if err = m.check(); err == nil && !checksummed {
+	if err = m.unsealAsRecipient(a.identities); err == nil {
+		err = m.check()
+	}
+	if err == nil && !checksummed {
 		err = m.checkLegacy()
 	}
 	if err == nil && compareRefs(m.ref(), r) != 0 {

@@ -164,7 +164,7 @@ func (a *Archive) search(
 	for i, top := range tops {
 		p, err := a.point(ctx, refs, marked, top, span, at)
 		switch {
-		case err != nil && !isDamaged(err) && !errors.As(err, new(*GoneError)):
+		case err != nil && !isDamaged(err) && !isLocked(err) && !errors.As(err, new(*GoneError)):
 			return nil, err
 		case err != nil:
 			why = cmp.Or(why, err)
@@ -187,7 +187,12 @@ func (a *Archive) point(
 ) (*Point, error) {
 	p := &Point{Revision: at}
 	open := []ids.Span{span} // keys whose history needs older backups
+	var locked error
 	err := a.chain(ctx, refs, top, func(m *Manifest) (more bool) {
+		if m.locked() {
+			locked = a.errLocked(m)
+			return false
+		}
 		p.top = cmp.Or(p.top, m)
 		if !p.suspect && hasRef(marked, m.ref()) {
 			p.suspect = !a.markedRestorable(ctx, m.ref())
@@ -205,7 +210,7 @@ func (a *Archive) point(
 		p.layers = append(p.layers, l)
 		return len(open) > 0
 	})
-	if err != nil {
+	if err = cmp.Or(err, locked); err != nil {
 		return nil, err
 	}
 	if p.Floor > at {

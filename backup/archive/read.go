@@ -139,6 +139,10 @@ var ErrEncrypted = errors.New(
 
 var errOtherRecipients = errors.New("not encrypted for any of the given identities")
 
+func otherRecipients(name string) error {
+	return fmt.Errorf("%s is %w: `pontoon backup list -o json` shows the recipients of each backup", name, errOtherRecipients)
+}
+
 // explain classifies an error from reading a file's content, to tell a corrupt file from one that is merely
 // inaccessible.
 func (o *object) explain(f file, err error) error {
@@ -151,8 +155,7 @@ func (o *object) explain(f file, err error) error {
 		if err := o.verify(f); err != nil { // a corrupt header matches no identity either
 			return err
 		}
-		return fmt.Errorf("%s is %w: `pontoon backup list -o json` shows the recipients of each backup",
-			o.name, errOtherRecipients)
+		return otherRecipients(o.name)
 	case o.ctx.Err() != nil || errors.As(err, &damaged) || o.failed > 0:
 		return err
 	}

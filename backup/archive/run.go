@@ -31,6 +31,8 @@ type Options struct {
 	Supersede bool
 	// Yield says that the next backup of a forced cluster's predecessor is not overdue yet. Supersede overrides it.
 	Yield bool
+	// MaySeal reports whether all nodes can read sealed manifests. It is required with Recipients.
+	MaySeal func(ctx context.Context) (bool, error)
 	// Scheduled permits finishing an interrupted backup whose revision is older than the call. The caller
 	// must then go by Manifest.Time to decide when the next backup is due.
 	Scheduled bool
@@ -100,6 +102,7 @@ type run struct {
 	Hold           uint64
 	Held           ids.Revision // the revision from which Hold protects history
 	Pieces         []Piece
+	SealedPieces   []byte `json:",omitempty"` // replaces Pieces in the archive; see seal.go
 
 	Seq                    int // these are as in Manifest
 	History, Token, Parent string
@@ -194,7 +197,24 @@ func recipientSet(keys []string) (out []string) {
 const holdNote = "a backup"
 
 // note saves the backup's progress in the archive, so that it can be resumed.
-func (r *run) note(ctx context.Context) error { return r.a.putJSON(ctx, r.name, r) }
+func (r *run) note(ctx context.Context) (err error) {
+	stored := *r
+	if r.seals() {
+		stored.Pieces = nil
+		if stored.SealedPieces, err = encryptJSON(r.at.evidence.secret.key(r.Token), r.Pieces); err != nil {
+			return err
+		}
+	}
+	return r.a.putJSON(ctx, r.name, &stored)
+}
+
+// load reads what note has saved.
+func (r *run) load(ctx context.Context) error {
+	if err := r.a.getJSON(ctx, r.name, r); err != nil || r.SealedPieces == nil {
+		return err
+	}
+	return decryptJSON(r.at.evidence.secret.key(r.Token), r.SealedPieces, &r.Pieces)
+}
 
 // renewHold keeps renewing the backup's hold on history until stop is called. stop may be called twice.
 func (r *run) renewHold(ctx context.Context) (stop func()) {
@@ -249,10 +269,10 @@ func (r *run) manifest(ctx context.Context) (*Manifest, error) {
 	if err != nil {
 		return nil, err
 	}
-	if m.Users, err = r.a.saveUsers(ctx, r.o, m, r.at.base); err != nil {
+	if m.Users, err = r.saveUsers(ctx, m); err != nil {
 		return nil, err
 	}
-	if m.Settings, err = r.a.saveSettings(ctx, r.o, m, r.at.base); err != nil {
+	if m.Settings, err = r.saveSettings(ctx, m); err != nil {
 		return nil, err
 	}
 	if r.o.Moments != nil {
@@ -283,7 +303,7 @@ func (r *run) commit(ctx context.Context, m *Manifest) (*Manifest, error) {
 		return nil, err
 	}
 	name := m.ref().name(manifestsDir)
-	data, err := marshal(name, m)
+	data, err := r.encode(name, m)
 	if err != nil {
 		return nil, err
 	}
@@ -298,7 +318,18 @@ func (r *run) commit(ctx context.Context, m *Manifest) (*Manifest, error) {
 		r.release(ctx)
 		return nil, ErrOvertaken // its recipients, users or history may differ
 	}
+	m.unsealAsWriter(r.at.evidence.secret)
 	return m, r.a.setLatest(ctx, m)
+}
+
+// encode returns the content of a manifest's file.
+func (r *run) encode(name string, m *Manifest) (_ []byte, err error) {
+	if r.seals() {
+		if m, err = m.sealed(r.at.evidence.secret.key(r.Token)); err != nil {
+			return nil, err
+		}
+	}
+	return marshal(name, m)
 }
 
 // end releases the history that only this backup needed.

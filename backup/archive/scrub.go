@@ -147,7 +147,11 @@ func (a *Archive) setMark(ctx context.Context, r Ref, m mark) {
 
 // markCorrupt records that a backup has a bad file, so that restores prefer other backups.
 func (a *Archive) markCorrupt(ctx context.Context, r Ref, why error) {
-	a.setMark(ctx, r, mark{Problem: why.Error()})
+	problem := why.Error()
+	if len(a.identities) > 0 { // the error may quote decrypted keys
+		problem = "see pontoon backup verify"
+	}
+	a.setMark(ctx, r, mark{Problem: problem})
 }
 
 // Corrupt lists the backups in which Verify or a later backup has found a file that cannot be restored.

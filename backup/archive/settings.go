@@ -23,10 +23,9 @@ type Settings struct {
 	SHA256 []byte `json:"sha256"`
 }
 
-// saveSettings writes the settings for a backup. If nothing has changed, it returns those of base, which may
-// be nil.
-func (a *Archive) saveSettings(ctx context.Context, o *Options, m, base *Manifest) (*Settings, error) {
-	settings, err := o.Settings(ctx)
+// saveSettings writes the settings for a backup. If nothing has changed, it returns those of the base.
+func (r *run) saveSettings(ctx context.Context, m *Manifest) (*Settings, error) {
+	settings, err := r.o.Settings(ctx)
 	if err != nil || len(settings) == 0 {
 		return nil, err
 	}
@@ -34,11 +33,11 @@ func (a *Archive) saveSettings(ctx context.Context, o *Options, m, base *Manifes
 	if err != nil {
 		return nil, err
 	}
-	digest := fmt.Sprintf("%x", sha256.Sum256(slices.Concat([]byte(m.History), data)))
-	if base != nil && base.Settings != nil && base.Settings.Digest == digest {
+	digest := fmt.Sprintf("%x", sha256.Sum256(slices.Concat([]byte(r.salt()), data)))
+	if base := r.at.base; base != nil && base.Settings != nil && base.Settings.Digest == digest {
 		return base.Settings, nil
 	}
-	f, err := a.writeFile(ctx, m, "settings", data)
+	f, err := r.a.writeFile(ctx, m, "settings", data)
 	return &Settings{Digest: digest, Name: f.name, Size: f.size, SHA256: f.sha256}, err
 }
 

@@ -31,14 +31,13 @@ func isMarker(r etcdfile.Record) bool {
 	return len(r.Value) == 0 && (string(r.Key) == namespacesMarker || string(r.Key) == startsMarker)
 }
 
-// saveUsers writes the users and roles for a backup. If nothing has changed, it returns those of base, which
-// may be nil.
-func (a *Archive) saveUsers(ctx context.Context, o *Options, m, base *Manifest) (*Users, error) {
-	auth, err := o.Auth(ctx)
+// saveUsers writes the users and roles for a backup. If nothing has changed, it returns those of the base.
+func (r *run) saveUsers(ctx context.Context, m *Manifest) (*Users, error) {
+	auth, err := r.o.Auth(ctx)
 	if err != nil || auth.IsZero() {
 		return nil, err
 	}
-	floors := floorsDigest(m, &auth)
+	base, floors := r.at.base, floorsDigest(r.salt(), &auth)
 	if base != nil && base.Users != nil && base.Users.describes(&auth) && base.Users.Floors == floors {
 		return base.Users, nil
 	}
@@ -52,7 +51,7 @@ func (a *Archive) saveUsers(ctx context.Context, o *Options, m, base *Manifest) 
 	if err != nil {
 		return nil, err
 	}
-	f, err := a.writeFile(ctx, m, "users", data)
+	f, err := r.a.writeFile(ctx, m, "users", data)
 	return &Users{
 		Enabled: auth.Enabled, Revision: auth.Revision, Floors: floors, Name: f.name, Size: f.size, SHA256: f.sha256,
 	}, err

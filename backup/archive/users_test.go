@@ -103,7 +103,7 @@ func TestEncryptedUsers(t *testing.T) {
 		t.Errorf("without an identity: %v", err)
 	}
 	wantUsers(t, New(a.store, id), 2, 5)
-	p, err := a.Point(t.Context(), ids.UserSpace, 2)
+	p, err := New(a.store, id).Point(t.Context(), ids.UserSpace, 2)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -41,6 +41,7 @@ type evidence struct {
 	tokens  map[string][]string // by setting, newest first. A location may have been moved or have aliases.
 
 	predecessor predecessor
+	secret      secret
 }
 
 func readEvidence(ctx context.Context, o *Options) (*evidence, error) {
@@ -54,7 +55,7 @@ func readEvidence(ctx context.Context, o *Options) (*evidence, error) {
 	}
 	e := &evidence{
 		witness: o.Witness, setting: tokenSettingPrefix + shortHash(o.Location), tokens: map[string][]string{},
-		origins: originsOf(disks), predecessor: readPredecessor(settings),
+		origins: originsOf(disks), predecessor: readPredecessor(settings), secret: settings[SecretSetting],
 	}
 	if len(e.origins) == 0 {
 		return nil, errors.New("no node has registered with the cluster yet: retry in a few seconds")

@@ -132,12 +132,11 @@ func (a *Archive) write(
 // pieceName returns a name that no other piece has. Two nodes may write the same keys at the same revision: the content
 // can then differ, because the compaction floor may have risen in between.
 func pieceName(t *pontoonpb.BackupWrite, sealed bool) string {
-	prefix := piecePrefix(ids.Span{Start: t.Start, End: t.End}, ids.Revision(t.From), ids.Revision(t.To))
-	name := fmt.Sprintf("%s%016x.zst", prefix, rand.Uint64())
-	if sealed {
-		name += sealedExt
+	if sealed { // the hash of the span would confirm a guessed key
+		return fmt.Sprintf("%s%016x.zst%s", pieceDir(t.From, t.To), rand.Uint64(), sealedExt)
 	}
-	return name
+	prefix := piecePrefix(ids.Span{Start: t.Start, End: t.End}, ids.Revision(t.From), ids.Revision(t.To))
+	return fmt.Sprintf("%s%016x.zst", prefix, rand.Uint64())
 }
 
 // piecePrefix is the part of a piece's name that follows from its keys and revisions.

@@ -7,7 +7,10 @@ import (
 	"strings"
 	"testing"
 
+	"filippo.io/age"
+	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // wantAbsent checks that a file does not contain a text.
@@ -51,4 +54,30 @@ func TestNewFilesLackDeletedTenant(t *testing.T) {
 		t.Fatal("the salvage failed")
 	}
 	salvaged.wantValues("f", "<<green1>><<green2>>")
+}
+
+func TestEncryptedLocationNamesNoTenant(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+	withTenantHost(t, "acme-corp", func(h tenantHost) {
+		id, err := age.GenerateHybridIdentity()
+		h.must(id, err)
+		h.must(nil, os.WriteFile(filepath.Join(h.dir, "identity"), []byte(id.String()), 0o600))
+		h.put("/acme-corp/k", "<<v>>")
+		h.as("acme-corp").grant()
+		h.run(0, "backup create $DIR/b --recipient "+id.Recipient().String(), "")
+		manifests, _ := filepath.Glob(filepath.Join(h.dir, "b", "manifests", "*"))
+		h.wantAbsent(strings.TrimPrefix(manifests[0], h.dir), "acme-corp")
+		h.run(0, "backup verify $DIR/b", "")
+		h.run(1, "backup restore $DIR/b --output $DIR/f", "--identity")
+		h.run(0, "backup restore $DIR/b --output $DIR/f --identity $DIR/identity", "1 tenant")
+		h.wantAbsent("f", archive.SecretSetting)
+
+		for _, linearizable := range []bool{false, true} {
+			resp, err := pontoonpb.NewAdminClient(h.cli.ActiveConnection()).Settings(t.Context(), &pontoonpb.SettingsRequest{Linearizable: linearizable})
+			if err != nil || strings.Contains(resp.String(), archive.SecretSetting) {
+				t.Errorf("root reads the settings %v, want them without the secret (%v)", resp, err)
+			}
+		}
+	})
 }

@@ -168,6 +168,7 @@ func (c *cluster) keeper(node int) *Keeper {
 			LeasesIn: func(context.Context, ids.Span) ([]archive.Lease, error) { return nil, nil },
 			Auth:     func(context.Context) (etcdfile.Auth, error) { return etcdfile.Auth{}, nil },
 			Settings: func(context.Context) (map[string][]byte, error) { return nil, nil },
+			MaySeal:  func(context.Context) (bool, error) { return true, nil },
 		},
 	})
 }

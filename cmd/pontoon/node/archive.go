@@ -19,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -116,6 +117,9 @@ func (f *frontend) openArchiver() *archiver {
 			Cluster: a.cluster, Nodes: a, ClusterID: n.id.ClusterID, Wall: n.wall,
 			Leases:   func(ctx context.Context) ([]archive.Lease, error) { return leasesIn(ctx, ids.LeaseSpan) },
 			LeasesIn: leasesIn,
+			MaySeal: func(ctx context.Context) (bool, error) {
+				return n.client.HasFeature(ctx, catalog.FeatureSealedManifests)
+			},
 		},
 		Metrics: job.NewMetrics(n.cfg.Registerer), Logger: n.log,
 	})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/api"
+	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cluster/nodechange"
@@ -56,16 +57,17 @@ func (s placementAdmin) EndJob(ctx context.Context, id uint64) error {
 }
 
 func (s placementAdmin) Settings(ctx context.Context) (map[string][]byte, error) {
-	return withoutEvents(s.n.client.StaleSettings(ctx))
+	return withoutHidden(s.n.client.StaleSettings(ctx))
 }
 
 func (s placementAdmin) CurrentSettings(ctx context.Context) (map[string][]byte, error) {
-	return withoutEvents(s.n.client.CurrentSettings(ctx))
+	return withoutHidden(s.n.client.CurrentSettings(ctx))
 }
 
-func withoutEvents(all map[string][]byte, err error) (map[string][]byte, error) {
+func withoutHidden(all map[string][]byte, err error) (map[string][]byte, error) {
 	delete(all, overview.EventsSetting) // Overview shows both
 	delete(all, overview.RecoveriesSetting)
+	delete(all, archive.SecretSetting)
 	return all, err
 }
 

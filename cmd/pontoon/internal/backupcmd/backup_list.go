@@ -20,6 +20,7 @@ import (
 
 func newBackupListCommand() *cobra.Command {
 	var o cli.ViewOptions
+	var identity string
 	limit := 0
 	cmd := &cobra.Command{
 		Use:     "list LOCATION",
@@ -30,7 +31,7 @@ func newBackupListCommand() *cobra.Command {
 			if err := o.CheckOutput(); err != nil {
 				return err
 			}
-			a, err := openExisting(cmd.Context(), args[0], "")
+			a, err := openExisting(cmd.Context(), args[0], identity)
 			if err != nil {
 				return err
 			}
@@ -46,6 +47,7 @@ func newBackupListCommand() *cobra.Command {
 	}
 	o.RegisterOutput(cmd)
 	cmd.Flags().IntVar(&limit, "limit", 20, "maximum number of backups to list; the newest are kept (0: all)")
+	cmd.Flags().StringVar(&identity, "identity", "", "path to the age identity file, to show which keys an incomplete backup lacks")
 	return cmd
 }
 
