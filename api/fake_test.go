@@ -108,9 +108,10 @@ func (n *fakeNode) newDeps(t testing.TB) Deps {
 
 func newLeases(t testing.TB, client *router.Client) *lease.Service {
 	leases, err := lease.New(lease.Config{
-		Breakers: client.Breakers(),
-		Cover:    func(ids.Span) ids.Span { return ids.UserSpace },
-		Expired:  func(int64, ids.Revision, error) {},
+		KeepsEnded: func(context.Context) bool { return true },
+		Breakers:   client.Breakers(),
+		Cover:      func(ids.Span) ids.Span { return ids.UserSpace },
+		Expired:    func(int64, ids.Revision, error) {},
 	}, fakeLeases{}, fakeLeases{})
 	if err != nil {
 		t.Fatal(err)

@@ -37,6 +37,8 @@ type Config struct {
 	// Cover widens a span as far as permissions are uniform: a client with permission for the given span has it for all
 	// of the result.
 	Cover func(keys ids.Span) ids.Span
+	// KeepsEnded reports whether all nodes can read the records of ended leases.
+	KeepsEnded func(context.Context) bool
 	// Expired is called when an expired lease was revoked at a revision. It is also called, with an error, if
 	// that has not worked yet; another attempt is not reported. It must not block.
 	Expired    func(id int64, at ids.Revision, err error)

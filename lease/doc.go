@@ -50,8 +50,8 @@
 //
 // Start reading with Service in service.go. Then generate.go has the choice of IDs, renew.go keep-alives, revoke.go the
 // end of a lease, expire.go the pacing of expiry, timers.go the handover of TTLs, register.go the registrations of
-// ranges, writer.go their batching with grants, permit.go the permissions of clients, and api.go the interfaces that
-// the caller implements.
+// ranges, writer.go their batching with grants, permit.go the permissions of clients, ended.go the ended leases for
+// backups, and api.go the interfaces that the caller implements.
 //
 // # This folder
 //

@@ -93,6 +93,9 @@ func newService(cfg Config, records Records, revoker Revoker) (*Service, error) 
 	if cfg.Expired == nil {
 		cfg.Expired = func(int64, ids.Revision, error) {}
 	}
+	if cfg.KeepsEnded == nil {
+		cfg.KeepsEnded = func(context.Context) bool { return true }
+	}
 	if cfg.Memory == nil {
 		cfg.Memory = budget.New(0)
 	}

@@ -210,6 +210,9 @@ func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.
 	f.decide(revision, nil)
 	var reply pontoonpb.DropLeaseReply
 	req := &pontoonpb.DropLeaseRequest{Id: n.id, Incarnation: n.incarnation}
+	if s.cfg.KeepsEnded(ctx) {
+		req.Ended = int64(revision)
+	}
 	err = s.records.Step(ctx, ids.LeaseKey(n.id), pontoonpb.RangeCall_DROP_LEASE, req, &reply, true)
 	if err == nil {
 		s.metrics.ending.Observe(time.Since(begun).Seconds())

@@ -104,6 +104,7 @@ func (r *run) saveIncomplete(ctx context.Context, parent *Archive, gaps *Gaps, l
 		return nil, err
 	}
 	r.o.Leases = func(context.Context) ([]Lease, error) { return slices.Concat(leases, carried), nil }
+	r.o.RevokedLeases = func(context.Context) ([]RevokedLease, error) { return nil, nil } // it needs all lease ranges
 	// This removes what failed attempts have left. A location that forbids deletes still gets the backup.
 	if err := r.trim(ctx); errors.Is(err, errCompleteInside) {
 		return nil, err

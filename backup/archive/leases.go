@@ -2,6 +2,7 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -21,6 +22,9 @@ import (
 // The second list has every lease of the revision, except those that ended in the meantime. The first list has
 // every lease of the revision that is old enough to have keys in earlier backups. A lease stays listed until its
 // keys are deleted. So if both lists lack a lease that an earlier backup names, its keys are gone at the revision.
+//
+// A lease that begins and ends between two backups is in none of their lists. The lease ranges remember the last such leases,
+// with the revisions at which they ended, and a backup lists those last.
 
 // priorLeasesTimeout limits the first listing. Without it, a restore only revives more leases than necessary.
 const priorLeasesTimeout = 30 * time.Second
@@ -55,6 +59,32 @@ func (r *run) listLeases(ctx context.Context, m *Manifest) (err error) {
 		}
 	}
 	return nil
+}
+
+// listRevoked returns Manifest.RevokedLeases. It must follow listLeases, or a lease could end between the two.
+func (r *run) listRevoked(ctx context.Context) ([]RevokedLease, error) {
+	first := cmp.Or(r.Base, r.Floor)
+	revoked, err := r.o.RevokedLeases(ctx)
+	revoked = slices.DeleteFunc(revoked, func(l RevokedLease) bool { return l.Revision <= first })
+	slices.SortStableFunc(revoked, func(a, b RevokedLease) int { return cmp.Compare(a.Revision, b.Revision) })
+	return revoked, err
+}
+
+// revokedLater returns the leases that have ended after the point, in that order. It omits those that have no keys at the
+// point, because most of them were not granted yet.
+func (p *Point) revokedLater() (out []Lease) {
+	if len(p.top.RevokedLeases) == 0 {
+		return nil
+	}
+	attached := map[int64]bool{}
+	known := p.eachAttachment(func(_ int, id int64, _ ids.Span) { attached[id] = true })
+	for _, l := range p.top.RevokedLeases {
+		mayHaveKeys := attached[l.ID] || !known
+		if l.Revision > p.Revision && mayHaveKeys {
+			out = append(out, l.Lease)
+		}
+	}
+	return out
 }
 
 // carryLeases returns the leases in the gaps of an incomplete backup that the last backups have, and counts them in
@@ -145,7 +175,7 @@ func (p *Point) eachAttachment(fn func(layer int, id int64, span ids.Span)) (ok 
 // leaseRecords omits the leases that were listed only before their namespace's tenant was created: they are a predecessor's.
 // A namespace that was set on existing keys needs them.
 func (p *Point) leaseRecords(auth etcdfile.Auth) (out []etcdfile.Lease) {
-	recent, created := leaseSet(p.top.Leases, p.top.EndedLeases), map[string]bool{}
+	recent, created := leaseSet(p.top.Leases, p.top.EndedLeases, p.revokedLater()), map[string]bool{}
 	for _, t := range auth.Tenants {
 		inherits := t.Start == t.Created && !t.StartsEmpty && (t.Name == "" || t.RevivedWithKeys)
 		created[string(t.Prefix)] = !inherits && ids.Revision(t.Created) > p.top.Base

@@ -52,6 +52,8 @@ type Manifest struct {
 	// that keys from earlier backups can have at Revision; see leases.go.
 	EndedLeases    []Lease `json:"ended_leases,omitempty"`
 	LeasesComplete bool    `json:"leases_complete,omitempty"`
+	// RevokedLeases ended after the first point in time that the backup adds.
+	RevokedLeases []RevokedLease `json:"revoked_leases,omitempty"`
 	// Order is "checked" if the writers of this backup, and of all that it builds on, have checked the order of their
 	// versions; see unchecked.go.
 	Order string `json:"order,omitempty"`
@@ -122,6 +124,12 @@ type Lease struct {
 	ID    int64            `json:"id,string"` // as text, because many readers of JSON round large numbers
 	TTL   int64            `json:"ttl"`
 	Owner leaseowner.Owner `json:"owner,omitzero"`
+}
+
+// RevokedLease is a lease that has expired or was revoked.
+type RevokedLease struct {
+	Lease
+	Revision ids.Revision `json:"revision"` // from which it had no keys
 }
 
 func (p *Piece) span() ids.Span { return ids.Span{Start: p.Start, End: p.End} }

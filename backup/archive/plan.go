@@ -18,7 +18,7 @@ type Point struct {
 	// Floor is the compaction floor: earlier revisions cannot be read from the same pieces.
 	Floor ids.Revision
 	// Leases are those that may have existed at the revision. It may lack one that ended before the next
-	// backup was complete.
+	// backup was complete, if the cluster had forgotten it by then.
 	Leases []Lease
 	Bytes  int64 // total size of the pieces
 	// Time is when the revision is known to have been current; zero if that was not recorded.
@@ -217,6 +217,7 @@ func (a *Archive) point(
 		return nil, &GoneError{Revision: at, Oldest: p.Floor, Newest: refs[len(refs)-1].Revision}
 	}
 	p.suspect, p.Gaps = p.suspect || !a.canDecrypt(p.top), p.top.Gaps
+	p.Leases = slices.Concat(p.revokedLater(), p.Leases) // first, because their IDs may have been granted again
 	slices.SortStableFunc(p.Leases, func(a, b Lease) int { return cmp.Compare(a.ID, b.ID) })
 	p.records = slices.CompactFunc(slices.Clone(p.Leases), func(a, b Lease) bool {
 		return a.ID == b.ID && a.Owner.Namespace == b.Owner.Namespace

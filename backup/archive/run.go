@@ -41,6 +41,8 @@ type Options struct {
 	// LeasesIn is Leases for the records in a part of ids.LeaseSpan. With it, an incomplete backup lists the
 	// leases of the available ranges.
 	LeasesIn func(ctx context.Context, span ids.Span) ([]Lease, error)
+	// RevokedLeases returns the leases that have ended recently.
+	RevokedLeases func(ctx context.Context) ([]RevokedLease, error)
 	// Auth returns the users and roles; see backup.Config.
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
 	// Settings returns the cluster's settings that a backup saves.
@@ -267,6 +269,9 @@ func (r *run) manifest(ctx context.Context) (*Manifest, error) {
 	// A lease that is granted later than this has no key at the revision.
 	err := r.listLeases(ctx, m)
 	if err != nil {
+		return nil, err
+	}
+	if m.RevokedLeases, err = r.listRevoked(ctx); err != nil {
 		return nil, err
 	}
 	if m.Users, err = r.saveUsers(ctx, m); err != nil {

@@ -78,18 +78,19 @@ type Sealed struct {
 
 // sealedFields is the content of Sealed.Names.
 type sealedFields struct {
-	Pieces      []KeySpan `json:"pieces"`
-	Leases      []Lease   `json:"leases,omitempty"`
-	EndedLeases []Lease   `json:"ended_leases,omitempty"`
-	Gaps        []KeySpan `json:"gaps,omitempty"`
+	Pieces        []KeySpan      `json:"pieces"`
+	Leases        []Lease        `json:"leases,omitempty"`
+	EndedLeases   []Lease        `json:"ended_leases,omitempty"`
+	RevokedLeases []RevokedLease `json:"revoked_leases,omitempty"`
+	Gaps          []KeySpan      `json:"gaps,omitempty"`
 }
 
 // sealed returns the form in which a manifest is stored.
 func (m *Manifest) sealed(key []byte) (*Manifest, error) {
 	stored := *m
 	stored.Format, stored.Sealed = sealedFormat, &Sealed{}
-	fields := sealedFields{Leases: m.Leases, EndedLeases: m.EndedLeases}
-	stored.Leases, stored.EndedLeases = nil, nil
+	fields := sealedFields{Leases: m.Leases, EndedLeases: m.EndedLeases, RevokedLeases: m.RevokedLeases}
+	stored.Leases, stored.EndedLeases, stored.RevokedLeases = nil, nil, nil
 	stored.Pieces = slices.Clone(m.Pieces)
 	for i := range stored.Pieces {
 		p := &stored.Pieces[i]
@@ -132,7 +133,7 @@ func (m *Manifest) unseal(key []byte) error {
 	if m.Gaps != nil {
 		m.Gaps.Keys = fields.Gaps
 	}
-	m.Leases, m.EndedLeases = fields.Leases, fields.EndedLeases
+	m.Leases, m.EndedLeases, m.RevokedLeases = fields.Leases, fields.EndedLeases, fields.RevokedLeases
 	m.Sealed = nil
 	return nil
 }

@@ -33,6 +33,7 @@ func withNames(t *testing.T) (*cluster, Options, *age.HybridIdentity) {
 	c.quota = 1
 	o := c.options(id)
 	o.Leases = func(context.Context) ([]Lease, error) { return []Lease{privateLease}, nil }
+	o.RevokedLeases = func(context.Context) ([]RevokedLease, error) { return []RevokedLease{{privateLease, 2}}, nil }
 	return c, o, id
 }
 

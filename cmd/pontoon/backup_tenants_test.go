@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // wantAbsent checks that a file does not contain a text.
@@ -80,4 +81,30 @@ func TestEncryptedLocationNamesNoTenant(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestRevokedLeaseKeepsTTLAndOwner restarts the cluster between a revocation and the next backup.
+func TestRevokedLeaseKeepsTTLAndOwner(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+	dir, backups := t.TempDir(), t.TempDir()
+	var lease clientv3.LeaseID
+	var before int64
+	withTenantHost(t, "blue", func(h tenantHost) {
+		h.run(0, "backup create "+filepath.Join(backups, "b"), "")
+		blue := h.as("blue")
+		lease = blue.grant()
+		before = blue.put("session", "v", clientv3.WithLease(lease))
+		h.must(blue.cli.Revoke(t.Context(), lease))
+		h.must(blue.cli.TimeToLive(t.Context(), lease)) // waits for the drop
+	}, "--data-dir="+dir)
+
+	d := startDev(t, "--nodes=1", "--data-dir="+dir)
+	defer d.Stop(t)
+	h := tenantHost{&backupRun{t, d.Client(t)}, backups}.as("root")
+	h.run(0, "backup create $DIR/b", "")
+	l, err := h.restored(before).as("blue").cli.TimeToLive(t.Context(), lease)
+	if h.must(l, err); l.GrantedTTL != 600 {
+		t.Errorf("the tenant's restored lease has a TTL of %d s, want 600 s", l.GrantedTTL)
+	}
 }

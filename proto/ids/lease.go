@@ -10,13 +10,15 @@ import (
 //
 //	"lease/" id                   the record
 //	"lease/" id "/span/" start    one for each span; start is addressed
+//	"lease/" id "/ended/" number  the record of an incarnation that has ended, for backups
 //
 // The id's sign bit is flipped, so that negative ids come first.
 
 const (
-	leasePrefix   = "lease/"
-	leaseSpanPart = "/span/"
-	leaseKeyLen   = 1 + len(leasePrefix) + 8
+	leasePrefix    = "lease/"
+	leaseSpanPart  = "/span/"
+	leaseEndedPart = "/ended/"
+	leaseKeyLen    = 1 + len(leasePrefix) + 8
 )
 
 // LeaseSpan holds the system keys of all leases. It must not be modified.
@@ -43,6 +45,17 @@ func LeaseRecordSpan(id int64) Span {
 func LeaseSpanKey(id int64, start []byte) []byte {
 	k := append(LeaseKey(id), leaseSpanPart...)
 	return append(k, start...)
+}
+
+// EndedLeaseKey returns the system key of the record of a lease that has ended.
+func EndedLeaseKey(id int64, incarnation uint64) []byte {
+	k := append(LeaseKey(id), leaseEndedPart...)
+	return binary.BigEndian.AppendUint64(k, incarnation)
+}
+
+// IsEndedLeaseKey reports whether a key in LeaseSpan is a result of EndedLeaseKey. ParseLeaseKey rejects those.
+func IsEndedLeaseKey(key []byte) bool {
+	return len(key) > leaseKeyLen && bytes.HasPrefix(key[leaseKeyLen:], []byte(leaseEndedPart))
 }
 
 // ParseLeaseKey splits a system key of a lease. start is nil for a record, else it aliases key. ok is false

@@ -82,6 +82,7 @@ type LeaseRecord struct {
 	Revoking      bool                   `protobuf:"varint,4,opt,name=revoking,proto3" json:"revoking,omitempty"`     // it takes no keys and is not kept alive any more
 	Checkpoint    int64                  `protobuf:"varint,5,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"` // seconds that were left at the last checkpoint; 0: none since the last renewal
 	Owner         *LeaseOwner            `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`            // not set if it was granted without authentication, or by a release before 0.5.0
+	Ended         int64                  `protobuf:"varint,7,opt,name=ended,proto3" json:"ended,omitempty"`           // only under ids.EndedLeaseKey: the revision from which it had no keys
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -156,6 +157,13 @@ func (x *LeaseRecord) GetOwner() *LeaseOwner {
 		return x.Owner
 	}
 	return nil
+}
+
+func (x *LeaseRecord) GetEnded() int64 {
+	if x != nil {
+		return x.Ended
+	}
+	return 0
 }
 
 // LeaseOwner is the user that a lease was granted to, with its namespace at that time. Either may be empty.
@@ -911,6 +919,7 @@ type DropLeaseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Incarnation   uint64                 `protobuf:"fixed64,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Ended         int64                  `protobuf:"varint,3,opt,name=ended,proto3" json:"ended,omitempty"` // see LeaseRecord; 0: the range keeps nothing, as is required until the upgrade from 0.9.0 is finished
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -955,6 +964,13 @@ func (x *DropLeaseRequest) GetId() int64 {
 func (x *DropLeaseRequest) GetIncarnation() uint64 {
 	if x != nil {
 		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *DropLeaseRequest) GetEnded() int64 {
+	if x != nil {
+		return x.Ended
 	}
 	return 0
 }
@@ -1320,6 +1336,7 @@ type ListLeasesRequest struct {
 	Spans         bool                   `protobuf:"varint,3,opt,name=spans,proto3" json:"spans,omitempty"` // the answer has them
 	Filter        *LeaseFilter           `protobuf:"bytes,4,opt,name=filter,proto3" json:"filter,omitempty"`
 	Owners        bool                   `protobuf:"varint,5,opt,name=owners,proto3" json:"owners,omitempty"` // the reply has them
+	Ended         bool                   `protobuf:"varint,6,opt,name=ended,proto3" json:"ended,omitempty"`   // list the ended leases instead; only span applies
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1389,6 +1406,13 @@ func (x *ListLeasesRequest) GetOwners() bool {
 	return false
 }
 
+func (x *ListLeasesRequest) GetEnded() bool {
+	if x != nil {
+		return x.Ended
+	}
+	return false
+}
+
 type ListLeasesReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ids           []int64                `protobuf:"varint,1,rep,packed,name=ids,proto3" json:"ids,omitempty"` // in key order
@@ -1399,6 +1423,7 @@ type ListLeasesReply struct {
 	Revoking      []int64                `protobuf:"varint,20,rep,packed,name=revoking,proto3" json:"revoking,omitempty"`                         // those of ids whose records are marked
 	RemainingNs   []int64                `protobuf:"varint,6,rep,packed,name=remaining_ns,json=remainingNs,proto3" json:"remaining_ns,omitempty"` // until expiry, one for each id
 	Owners        []*LeaseOwner          `protobuf:"bytes,7,rep,name=owners,proto3" json:"owners,omitempty"`                                      // on request, one for each id
+	Ended         []*LeaseRecord         `protobuf:"bytes,8,rep,name=ended,proto3" json:"ended,omitempty"`                                        // on request, in key order
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1485,6 +1510,13 @@ func (x *ListLeasesReply) GetRemainingNs() []int64 {
 func (x *ListLeasesReply) GetOwners() []*LeaseOwner {
 	if x != nil {
 		return x.Owners
+	}
+	return nil
+}
+
+func (x *ListLeasesReply) GetEnded() []*LeaseRecord {
+	if x != nil {
+		return x.Ended
 	}
 	return nil
 }
@@ -2365,7 +2397,7 @@ var File_leases_proto protoreflect.FileDescriptor
 
 const file_leases_proto_rawDesc = "" +
 	"\n" +
-	"\fleases.proto\x12\tpontoonpb\x1a\ttxn.proto\"\xba\x01\n" +
+	"\fleases.proto\x12\tpontoonpb\x1a\ttxn.proto\"\xd0\x01\n" +
 	"\vLeaseRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x10\n" +
@@ -2374,7 +2406,8 @@ const file_leases_proto_rawDesc = "" +
 	"\n" +
 	"checkpoint\x18\x05 \x01(\x03R\n" +
 	"checkpoint\x12+\n" +
-	"\x05owner\x18\x06 \x01(\v2\x15.pontoonpb.LeaseOwnerR\x05owner\">\n" +
+	"\x05owner\x18\x06 \x01(\v2\x15.pontoonpb.LeaseOwnerR\x05owner\x12\x14\n" +
+	"\x05ended\x18\a \x01(\x03R\x05ended\">\n" +
 	"\n" +
 	"LeaseOwner\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1c\n" +
@@ -2425,10 +2458,11 @@ const file_leases_proto_rawDesc = "" +
 	"\x05spans\x18\x03 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x03R\brevision\x12\x18\n" +
 	"\aalready\x18\x05 \x01(\bR\aalready\x12\x18\n" +
-	"\achanged\x18\x06 \x01(\bR\achanged\"D\n" +
+	"\achanged\x18\x06 \x01(\bR\achanged\"Z\n" +
 	"\x10DropLeaseRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\",\n" +
+	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x14\n" +
+	"\x05ended\x18\x03 \x01(\x03R\x05ended\",\n" +
 	"\x0eDropLeaseReply\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\"X\n" +
 	"\x12RenewLeasesRequest\x12\x10\n" +
@@ -2451,13 +2485,14 @@ const file_leases_proto_rawDesc = "" +
 	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x1a\n" +
 	"\brevision\x18\x06 \x01(\x03R\brevision\x12#\n" +
 	"\rtimer_pending\x18\a \x01(\bR\ftimerPending\x12+\n" +
-	"\x05owner\x18\b \x01(\v2\x15.pontoonpb.LeaseOwnerR\x05owner\"\xaf\x01\n" +
+	"\x05owner\x18\b \x01(\v2\x15.pontoonpb.LeaseOwnerR\x05owner\"\xc5\x01\n" +
 	"\x11ListLeasesRequest\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x03R\x05limit\x12\x14\n" +
 	"\x05spans\x18\x03 \x01(\bR\x05spans\x12.\n" +
 	"\x06filter\x18\x04 \x01(\v2\x16.pontoonpb.LeaseFilterR\x06filter\x12\x16\n" +
-	"\x06owners\x18\x05 \x01(\bR\x06owners\"\xff\x01\n" +
+	"\x06owners\x18\x05 \x01(\bR\x06owners\x12\x14\n" +
+	"\x05ended\x18\x06 \x01(\bR\x05ended\"\xad\x02\n" +
 	"\x0fListLeasesReply\x12\x10\n" +
 	"\x03ids\x18\x01 \x03(\x03R\x03ids\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x12\n" +
@@ -2466,7 +2501,8 @@ const file_leases_proto_rawDesc = "" +
 	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x1a\n" +
 	"\brevoking\x18\x14 \x03(\x03R\brevoking\x12!\n" +
 	"\fremaining_ns\x18\x06 \x03(\x03R\vremainingNs\x12-\n" +
-	"\x06owners\x18\a \x03(\v2\x15.pontoonpb.LeaseOwnerR\x06owners\"\xdb\x01\n" +
+	"\x06owners\x18\a \x03(\v2\x15.pontoonpb.LeaseOwnerR\x06owners\x12,\n" +
+	"\x05ended\x18\b \x03(\v2\x16.pontoonpb.LeaseRecordR\x05ended\"\xdb\x01\n" +
 	"\x12LeaseTimersRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1d\n" +
@@ -2609,24 +2645,25 @@ var file_leases_proto_depIdxs = []int32{
 	3,  // 20: pontoonpb.ListLeasesRequest.filter:type_name -> pontoonpb.LeaseFilter
 	39, // 21: pontoonpb.ListLeasesReply.spans:type_name -> pontoonpb.KeySpan
 	2,  // 22: pontoonpb.ListLeasesReply.owners:type_name -> pontoonpb.LeaseOwner
-	39, // 23: pontoonpb.LeaseKeysRequest.span:type_name -> pontoonpb.KeySpan
-	39, // 24: pontoonpb.RevokeHereRequest.span:type_name -> pontoonpb.KeySpan
-	5,  // 25: pontoonpb.AttachRequest.registration:type_name -> pontoonpb.LeaseRegistration
-	39, // 26: pontoonpb.LeaseSpansRequest.span:type_name -> pontoonpb.KeySpan
-	5,  // 27: pontoonpb.LeaseSpansReply.spans:type_name -> pontoonpb.LeaseRegistration
-	39, // 28: pontoonpb.TrimLeasesRequest.span:type_name -> pontoonpb.KeySpan
-	5,  // 29: pontoonpb.TrimLeasesRequest.leases:type_name -> pontoonpb.LeaseRegistration
-	35, // 30: pontoonpb.TrimLeasesReply.leases:type_name -> pontoonpb.TrimmedLease
-	39, // 31: pontoonpb.TrimmedLease.keys:type_name -> pontoonpb.KeySpan
-	39, // 32: pontoonpb.NarrowLeasesRequest.span:type_name -> pontoonpb.KeySpan
-	37, // 33: pontoonpb.NarrowLeasesRequest.spans:type_name -> pontoonpb.NarrowedSpan
-	5,  // 34: pontoonpb.NarrowedSpan.from:type_name -> pontoonpb.LeaseRegistration
-	39, // 35: pontoonpb.NarrowedSpan.to:type_name -> pontoonpb.KeySpan
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	1,  // 23: pontoonpb.ListLeasesReply.ended:type_name -> pontoonpb.LeaseRecord
+	39, // 24: pontoonpb.LeaseKeysRequest.span:type_name -> pontoonpb.KeySpan
+	39, // 25: pontoonpb.RevokeHereRequest.span:type_name -> pontoonpb.KeySpan
+	5,  // 26: pontoonpb.AttachRequest.registration:type_name -> pontoonpb.LeaseRegistration
+	39, // 27: pontoonpb.LeaseSpansRequest.span:type_name -> pontoonpb.KeySpan
+	5,  // 28: pontoonpb.LeaseSpansReply.spans:type_name -> pontoonpb.LeaseRegistration
+	39, // 29: pontoonpb.TrimLeasesRequest.span:type_name -> pontoonpb.KeySpan
+	5,  // 30: pontoonpb.TrimLeasesRequest.leases:type_name -> pontoonpb.LeaseRegistration
+	35, // 31: pontoonpb.TrimLeasesReply.leases:type_name -> pontoonpb.TrimmedLease
+	39, // 32: pontoonpb.TrimmedLease.keys:type_name -> pontoonpb.KeySpan
+	39, // 33: pontoonpb.NarrowLeasesRequest.span:type_name -> pontoonpb.KeySpan
+	37, // 34: pontoonpb.NarrowLeasesRequest.spans:type_name -> pontoonpb.NarrowedSpan
+	5,  // 35: pontoonpb.NarrowedSpan.from:type_name -> pontoonpb.LeaseRegistration
+	39, // 36: pontoonpb.NarrowedSpan.to:type_name -> pontoonpb.KeySpan
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_leases_proto_init() }

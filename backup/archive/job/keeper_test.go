@@ -169,6 +169,8 @@ func (c *cluster) keeper(node int) *Keeper {
 			Auth:     func(context.Context) (etcdfile.Auth, error) { return etcdfile.Auth{}, nil },
 			Settings: func(context.Context) (map[string][]byte, error) { return nil, nil },
 			MaySeal:  func(context.Context) (bool, error) { return true, nil },
+
+			RevokedLeases: func(context.Context) ([]archive.RevokedLease, error) { return nil, nil },
 		},
 	})
 }

@@ -106,6 +106,13 @@ func (f *frontend) openArchiver() *archiver {
 		}
 		return out, err
 	}
+	revokedLeases := func(ctx context.Context) (out []archive.RevokedLease, err error) {
+		ended, err := f.leases.RecentlyEnded(ctx)
+		for _, l := range ended {
+			out = append(out, archive.RevokedLease{ID: l.ID, TTL: l.TTL, Owner: l.Owner, Revision: l.Revision})
+		}
+		return out, err
+	}
 	a.keeper = job.New(job.Config{
 		Node: n.cfg.Name, PutSetting: n.client.PutSetting,
 		Settings: n.client.SettingsUnder(backupSettings), StaleSettings: n.client.FollowSettings(backupSettings),
@@ -116,7 +123,7 @@ func (f *frontend) openArchiver() *archiver {
 			Auth: n.users.Save, Settings: a.operatorSettings, Witness: backupWitness{n.client},
 			Cluster: a.cluster, Nodes: a, ClusterID: n.id.ClusterID, Wall: n.wall,
 			Leases:   func(ctx context.Context) ([]archive.Lease, error) { return leasesIn(ctx, ids.LeaseSpan) },
-			LeasesIn: leasesIn,
+			LeasesIn: leasesIn, RevokedLeases: revokedLeases,
 			MaySeal: func(ctx context.Context) (bool, error) {
 				return n.client.HasFeature(ctx, catalog.FeatureSealedManifests)
 			},

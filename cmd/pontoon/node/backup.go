@@ -1,9 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 	"strconv"
 	"time"
 
@@ -11,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/undecided"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -40,6 +43,14 @@ func (f *frontend) backupConfig() backup.Config {
 		Leases: func(ctx context.Context) (out []etcdfile.Lease, err error) {
 			granted, err := f.leases.Grants(ctx)
 			for _, l := range granted {
+				out = append(out, etcdfile.Lease{ID: l.ID, TTL: l.TTL, Owner: l.Owner})
+			}
+			return out, err
+		},
+		RevokedLeases: func(ctx context.Context) (out []etcdfile.Lease, err error) {
+			ended, err := f.leases.RecentlyEnded(ctx)
+			slices.SortFunc(ended, func(a, b lease.Ended) int { return cmp.Compare(b.Revision, a.Revision) })
+			for _, l := range ended {
 				out = append(out, etcdfile.Lease{ID: l.ID, TTL: l.TTL, Owner: l.Owner})
 			}
 			return out, err

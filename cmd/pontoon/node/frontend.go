@@ -33,6 +33,7 @@ import (
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/goaway"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -110,6 +111,7 @@ func (n *Node) openFrontend() (err error) {
 		Cover:  func(keys ids.Span) ids.Span { return n.users.Copy().Cover(keys) },
 		Logger: n.log, Registerer: c.Registerer, Memory: n.memory, Breakers: f.client.Breakers(),
 		CheckpointInterval: c.LeaseCheckpointInterval,
+		KeepsEnded:         func(ctx context.Context) bool { return n.agent.AskInForce(ctx, catalog.FeatureEndedLeases) },
 	}, f.client, f.txns)
 	if err != nil {
 		return err

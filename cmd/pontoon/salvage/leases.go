@@ -1,11 +1,13 @@
 package salvage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -52,6 +54,41 @@ func (c *copied) addLeasesWithKeys(leases map[int64]bool) error {
 		return corrupt == nil
 	})
 	return errors.Join(err, corrupt)
+}
+
+// revokedLeases returns the ended leases of all intact directories, newest first. A rewind can bring their keys back.
+func (v *survivors) revokedLeases(context.Context) (leases []etcdfile.Lease, _ error) {
+	var all []*pontoonpb.LeaseRecord
+	for _, c := range v.copies {
+		if len(c.damage) > 0 {
+			continue
+		}
+		ended, err := c.endedLeases()
+		if err != nil {
+			return nil, c.unusable(err)
+		}
+		all = append(all, ended...)
+	}
+	slices.SortStableFunc(all, func(a, b *pontoonpb.LeaseRecord) int { return cmp.Compare(b.Ended, a.Ended) })
+	for _, rec := range all {
+		leases = append(leases, etcdfile.Lease{ID: rec.Id, TTL: rec.Ttl, Owner: leaseowner.FromProto(rec.Owner)})
+	}
+	return leases, nil
+}
+
+func (c *copied) endedLeases() (ended []*pontoonpb.LeaseRecord, _ error) {
+	view := c.data.View()
+	defer view.Close()
+	var corrupt error
+	err := view.ScanSystem(ids.LeaseSpan, func(key, value []byte) bool {
+		if ids.IsEndedLeaseKey(key) {
+			rec := &pontoonpb.LeaseRecord{}
+			corrupt = proto.Unmarshal(value, rec)
+			ended = append(ended, rec)
+		}
+		return corrupt == nil
+	})
+	return ended, errors.Join(err, corrupt)
 }
 
 // withStrayLeases appends the stray leases that a list lacks.

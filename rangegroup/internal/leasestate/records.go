@@ -39,6 +39,7 @@ type Records struct {
 	handover handover
 	review   review
 	counts   Counts
+	ended    endedLeases
 	expiry
 }
 
@@ -212,6 +213,7 @@ type Step struct {
 	record  *recordChange
 	records []*recordChange // the changes of a request for many leases
 	renews  []*leaseRecord  // the leases whose TTL the response reports
+	ending  *ending
 }
 
 // Evaluate evaluates a request and applies it to the table. An error rejects the request at once.
@@ -241,6 +243,9 @@ func (t *Records) Evaluate(op proto.Message) (*Step, error) {
 		if rec != nil {
 			s.record, s.Entry = &recordChange{rec: rec, drops: true}, true
 		}
+		if rec != nil && op.Ended > 0 {
+			s.ending = t.ended.add(rec, op.Ended)
+		}
 	case *pontoonpb.RenewLeasesRequest:
 		t.renew(s, op, now)
 	case *pontoonpb.LookupLeaseRequest:
@@ -266,13 +271,16 @@ func (t *Records) Undo(s *Step) {
 	if s.record != nil {
 		t.undo(s.record)
 	}
+	if s.ending != nil {
+		t.ended.undo(s.ending)
+	}
 	for _, c := range slices.Backward(s.records) {
 		t.undo(c)
 	}
 }
 
 // Size returns what the step adds to its log entry beyond its request: the spans of a deleted record, and the owners of
-// rewritten ones.
+// rewritten and ended ones.
 func (s *Step) Size() (n int) {
 	for _, c := range s.records {
 		if c.checkpoints {
@@ -283,6 +291,9 @@ func (s *Step) Size() (n int) {
 		for _, span := range c.rec.spans {
 			n += len(span.Start) + 32
 		}
+	}
+	if s.ending != nil {
+		n += s.ending.size()
 	}
 	return n
 }
@@ -313,6 +324,9 @@ func (s *Step) SetRevision(current ids.Revision) {
 func (s *Step) Write(ws *storage.WriteSet) {
 	if s.record != nil {
 		s.record.write(ws)
+	}
+	if s.ending != nil {
+		s.ending.write(ws)
 	}
 	for _, c := range s.records {
 		c.write(ws)
@@ -491,6 +505,9 @@ const listSpanBytes = 1 << 20
 // list returns one page. Without a filter, its cost depends on the size of the page, not of the table.
 func (t *Records) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pontoonpb.ListLeasesReply {
 	span, limit := wire.SpanFromProto(op.Span), op.Limit
+	if op.Ended {
+		return t.ended.list(span)
+	}
 	reply := &pontoonpb.ListLeasesReply{}
 	var spans []ids.Span
 	size := 0
@@ -540,7 +557,7 @@ func (t *Records) Load(view *storage.View, d *ids.Descriptor) error {
 	if span.Empty() {
 		return nil
 	}
-	t.counts = Counts{} // an earlier call may have failed halfway
+	t.counts, t.ended = Counts{}, endedLeases{} // an earlier call may have failed halfway
 	var bad error
 	err := view.ScanSystem(span, func(key, value []byte) bool {
 		bad = t.load(key, value)
@@ -550,6 +567,7 @@ func (t *Records) Load(view *storage.View, d *ids.Descriptor) error {
 		t.records.Clear()
 		return fmt.Errorf("range %d: %w", t.id, err)
 	}
+	t.ended.sort()
 	if t.Len() > 0 {
 		t.loadedIn = d.Generation
 		t.expectTimers()
@@ -559,6 +577,9 @@ func (t *Records) Load(view *storage.View, d *ids.Descriptor) error {
 
 // load adds one system key to the table.
 func (t *Records) load(key, value []byte) error {
+	if ids.IsEndedLeaseKey(key) {
+		return t.ended.load(key, value)
+	}
 	id, start, ok := ids.ParseLeaseKey(key)
 	if !ok {
 		return fmt.Errorf("unreadable system key %s", ids.KeyString(key))
