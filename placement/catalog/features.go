@@ -41,7 +41,6 @@ const (
 	FeatureDeletedHistory  = "deleted-history"
 	FeatureSealedManifests = "sealed-manifests"
 	FeatureEndedLeases     = "ended-leases"
-	FeatureResolveFence    = "resolve-fence"
 	FeatureClosedTenants   = "closed-tenants"
 )
 
@@ -65,15 +64,13 @@ var gated = []feature{
 	{FeatureDeletionReserve, "a reserve of disk space for deleting all keys"},
 	// A placement leader of 0.8.0 would ignore the reservation, and move the leaders back.
 	{FeatureReservedSequencer, "reserving a node for the sequencer under load"},
-	// A replica of 0.9.0 would not record the deletion, and so would differ from the others.
+	// A replica of 0.9.0 would let the recorded deletion decrease, and its HashKV would not match the backups.
 	{FeatureDeletedHistory, "backups without the history of deleted tenants"},
 	// 0.9.0 cannot read such a manifest.
 	{FeatureSealedManifests, "encrypted backups whose manifests name no keys or tenants"},
 	// A replica of 0.9.0 would neither keep nor remove these records.
 	{FeatureEndedLeases, "the TTLs of revoked leases in backups"},
-	// A replica of 0.9.0 would not log the fence, and so would differ from the others.
-	{FeatureResolveFence, "recovery checks for revoked permissions in cross-range transactions"},
-	// 0.9.0 would serve a tenant that is still being checked.
+	// A replica of 0.9.0 rejects the reservation of a prefix, and so would differ from the others.
 	{FeatureClosedTenants, "checking a new tenant's prefix against writes in flight"},
 }
 
