@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcddir"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/memberlist"
 	"github.com/pontoon-kv/pontoon/internal/text/flagerr"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -97,9 +98,12 @@ func (d *DataDir) migrateTo(ctx context.Context, staging string) (join []*pontoo
 
 // forceNewCluster replaces the node's data by a cluster of one with the same keys, member ID and cluster ID.
 func (d *DataDir) forceNewCluster(ctx context.Context) error {
-	id, others, err := d.hasPeers()
+	id, members, others, err := d.hasPeers()
 	if err != nil || !others {
 		return OpenError(d.DataDir, err)
+	}
+	if err := d.CheckForce(ctx, id, members); err != nil {
+		return err
 	}
 	if d.Salvage == nil {
 		return flagerr.Invalid("force-new-cluster", "is not supported without Config.Salvage")
@@ -129,30 +133,33 @@ func (d *DataDir) forceNewCluster(ctx context.Context) error {
 	return nil
 }
 
-// hasPeers returns the identity of a stopped node, and whether its cluster has other members. If it has none, the
-// flag may simply have been left in place.
-func (d *DataDir) hasPeers() (id bootstrap.Identity, others bool, err error) {
+// hasPeers returns the identity and the member list of a stopped node, and whether its cluster has other members. If it has
+// none, the flag may simply have been left in place.
+func (d *DataDir) hasPeers() (id bootstrap.Identity, members *memberlist.List, others bool, err error) {
 	for _, dir := range []string{EngineDir, PlacementDir} {
 		e, err := storage.Open(storage.Config{
 			Dir: filepath.Join(d.DataDir, dir), CacheBytes: importCacheBytes, KeepGarbage: true, Logger: d.Logger,
 		})
 		if err != nil {
-			return id, false, err
+			return id, nil, false, err
 		}
 		known := true
 		if dir == EngineDir {
 			id, known, err = bootstrap.LoadIdentity(e)
+			if err == nil {
+				members, err = id.LoadList(e)
+			}
 		}
 		states, rangesErr := e.Ranges()
 		if err = errors.Join(err, rangesErr, e.Close()); err != nil || !known {
-			return id, false, err
+			return id, nil, false, err
 		}
 		for _, s := range states {
 			other := func(r ids.ReplicaDesc) bool { return r.Node != id.Node }
 			others = others || slices.ContainsFunc(s.Descriptor.Replicas, other)
 		}
 	}
-	return id, others || id.Removed || len(id.Peers) > 1 || len(id.Peers) == 0 && len(id.Members) > 1, nil
+	return id, members, others || id.Removed || len(id.Peers) > 1 || len(id.Peers) == 0 && len(id.Members) > 1, nil
 }
 
 // salvageOwn writes a snapshot of the stopped node's data to a file in staging. It has the cluster's writes up to

@@ -6,6 +6,8 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -54,6 +56,17 @@ func Replace(dataDir string, log *zap.Logger, fill func(staging string) error) (
 		return err
 	}
 	return complete(dataDir, log)
+}
+
+// LastReplaced returns the directory to which Replace has last moved a node's state, or "" if there is none.
+func LastReplaced(dataDir string) string {
+	entries, _ := os.ReadDir(dataDir) // sorted by name, and so by date
+	for _, entry := range slices.Backward(entries) {
+		if strings.HasPrefix(entry.Name(), replacedPrefix) {
+			return filepath.Join(dataDir, entry.Name())
+		}
+	}
+	return ""
 }
 
 // Resume cleans up after a process that was killed in Replace: it completes a committed replacement, and removes

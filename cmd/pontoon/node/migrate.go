@@ -75,6 +75,18 @@ func forcedSettings(k *catalog.Catalog, lastWrite ids.Revision) map[string][]byt
 	return settings
 }
 
+// otherDiskError returns the error for a node that has bootstrapped alone, although a peer knows it with another disk.
+func (c *Config) otherDiskError(id bootstrap.Identity, reason error) error {
+	old := migrate.LastReplaced(c.DataDir)
+	if old == "" {
+		return c.bootstrapConfig().AlreadyBootstrapped(id, reason)
+	}
+	return invalid("data-dir", "--force-new-cluster or a restore has replaced the data of member %v %s, "+
+		"but a node of its earlier cluster is running", id.Node, id.Name).
+		Fix("to keep the new cluster, stop the earlier nodes; to rejoin them instead, remove --force-new-cluster, "+
+			"and replace data/ and placement/ with those in %s", old)
+}
+
 // joinMembers changes the configuration to that of a member that was added to a cluster of others.
 func (c *Config) joinMembers(others []*pontoonpb.EtcdMember) {
 	c.InitialClusterState, c.Join, c.DiscoverySRV = ClusterExisting, nil, ""

@@ -101,7 +101,7 @@ func (n *Node) rejected(by ids.NodeID, reason error) {
 		n.claimedRemoved(by, rejection.Of(reason))
 	// This node bootstrapped alone, with no peers to probe, but the nodes that joined later know another disk.
 	case len(n.id.Members) == 1 && kind == rejection.OtherDisk:
-		n.fail(n.cfg.bootstrapConfig().AlreadyBootstrapped(n.id, reason))
+		n.fail(n.cfg.otherDiskError(n.id, reason))
 	case n.rejectedBy.Record(by, reason) <= len(n.id.Members)/2 || n.isReady():
 	case kind == rejection.OtherDisk:
 		n.fail(rejectionError(reason))

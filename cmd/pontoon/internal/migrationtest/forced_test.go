@@ -1,11 +1,16 @@
 package migrate_test
 
 import (
+	"context"
+	"os"
+	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/cluster/migrate"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -37,6 +42,92 @@ func backUp(t *testing.T, n *node.Node, location string, r job.Request) job.Stat
 	return job.Status{}
 }
 
+func force(c *node.Config) { c.ForceNewCluster = true }
+
+// refreshMembers makes nodes store the disk IDs of all members.
+func refreshMembers(t *testing.T, nodes ...*node.Node) {
+	t.Helper()
+	for _, n := range nodes {
+		_, err := n.Introduce(t.Context(), &pontoonpb.IntroduceRequest{Member: 1})
+		check(t, err)
+	}
+}
+
+// TestForceWhilePeersRun restarts a member with a flag that was left set, and starts a copy of its disk for a drill.
+func TestForceWhilePeersRun(t *testing.T) {
+	t.Parallel()
+	ms, h := machines(t, 3), history{stored: 5}
+	for _, m := range ms {
+		h.write(t, m, ms)
+	}
+	nodes := start(t, nil, ms...)
+	refreshMembers(t, nodes...)
+	stop(nodes[0])
+	wantRefusal := func(running string) {
+		t.Helper()
+		c := ms[0].config()
+		force(&c)
+		n, err := launch(t.Context(), c)
+		stop(n)
+		if err == nil || !strings.Contains(err.Error(), "are running ("+running+")") {
+			t.Fatalf("got %v, want a refusal that names %s", err, running)
+		}
+		if old := migrate.LastReplaced(ms[0].Dir); old != "" {
+			t.Fatalf("the data was moved to %s", old)
+		}
+	}
+	wantRefusal("n2, n3")
+
+	drill := machines(t, 1)[0]
+	check(t, os.CopyFS(drill.Dir, os.DirFS(ms[0].Dir)))
+	h.verify(t, drill, read(t, start(t, force, drill)[0]))
+
+	stop(nodes[2])
+	wantRefusal("n2") // which has no quorum without n1
+	h.verify(t, ms[0], read(t, start(t, nil, ms[0])[0]))
+}
+
+// TestPeerKnowsReplacedDisk restores the same snapshot again on a member that another node has joined since, and follows the
+// error's remedy.
+func TestPeerKnowsReplacedDisk(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+	ms, h := machines(t, 2), history{stored: 5, restored: true}
+	h.write(t, ms[0], ms[:1])
+	first := start(t, nil, ms[0])[0]
+	join := func(c *node.Config) { c.InitialClusterState, c.Join = node.ClusterExisting, ms[0].PeerURLs }
+	second := start(t, join, ms[1])[0]
+	refreshMembers(t, first, second)
+	stop(first, second)
+
+	h.write(t, ms[0], ms[:1])
+	replaced := start(t, nil, ms[0])[0]
+	old := migrate.LastReplaced(ms[0].Dir)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() {
+		n, _ := launch(ctx, ms[1].config()) // it is ready only once the first member is back
+		<-ctx.Done()
+		stop(n)
+	})
+	select {
+	case err := <-replaced.Err():
+		if old == "" || !strings.Contains(err.Error(), old) {
+			t.Errorf("the error does not name the previous data in %q: %v", old, err)
+		}
+	case <-ctx.Done():
+		t.Fatal("the restored member keeps running")
+	}
+	stop(replaced)
+	for _, dir := range []string{migrate.EngineDir, migrate.PlacementDir} {
+		check(t, os.RemoveAll(filepath.Join(ms[0].Dir, dir)))
+		check(t, os.Rename(filepath.Join(old, dir), filepath.Join(ms[0].Dir, dir)))
+	}
+	h.verify(t, ms[0], read(t, start(t, nil, ms[0])[0]))
+}
+
 // TestForcedClusterKeepsSettings forces a cluster from each of two members. The first has missed the last backup.
 func TestForcedClusterKeepsSettings(t *testing.T) {
 	longtest.Skip(t)
@@ -66,7 +157,6 @@ func TestForcedClusterKeepsSettings(t *testing.T) {
 	}
 	stop(nodes...)
 
-	force := func(c *node.Config) { c.ForceNewCluster = true }
 	behind := start(t, force, ms[2])[0]
 	if st := backUp(t, behind, location, job.Request{ID: 3}); !strings.Contains(st.RequestError, "newer than the data") {
 		t.Errorf("a member that has missed a backup supersedes it: %+v", st)
