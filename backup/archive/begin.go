@@ -55,8 +55,8 @@ func (a *Archive) locate(ctx context.Context, o *Options) (p *position, err erro
 		return nil, &NotOursError{Owner: signed.Cluster, Cluster: cluster}
 	case before.outran(signed) && !o.Supersede:
 		return nil, &NewerError{Revision: signed.Revision}
-	case before.wrote(signed) && o.Yield && !o.Supersede:
-		return nil, errYielding
+	case before.wrote(signed) && !o.Supersede:
+		return nil, ErrInherited
 	}
 	if err := a.claim(ctx, cluster, newest); err != nil {
 		return nil, err

@@ -14,7 +14,8 @@ import (
 
 // A cluster that is forced from one member continues the backups of its predecessor, with a new chain: it has none of the
 // predecessor's tokens as its own. But the predecessor may have gone further, or may still be running, as in a drill. The
-// new chain would then hide its backups from restores of the latest state, and lock it out of the location.
+// new chain would then hide its backups from restores of the latest state, and lock it out of the location. The location
+// cannot show that the predecessor is gone, because an idle cluster writes nothing. So only an operator hands it over.
 
 // predecessorSetting holds a predecessor as JSON.
 const predecessorSetting = "backup/predecessor"
@@ -60,9 +61,10 @@ func (e *NewerError) Error() string {
 		"or supersede it with pontoon backup create --accept-loss", e.Revision)
 }
 
-var errYielding = errors.New("this cluster was forced from one that may still be running, and a backup would lock that one " +
-	"out of the location. In a drill, use another location. If the original cluster is gone, run pontoon backup create --accept-loss, " +
-	"or wait until its next scheduled backup is overdue")
+// ErrInherited says that a forced cluster has not taken over a location from its predecessor.
+var ErrInherited = errors.New("this cluster was forced from one that may still be running, and a backup would lock that one " +
+	"out of the location. If the original cluster is gone, run pontoon backup create --accept-loss. In a drill, " +
+	"remove the schedule here with pontoon backup schedule --off, and use another location")
 
 // wrote reports whether a manifest is the predecessor's.
 func (p *predecessor) wrote(m *Manifest) bool { return slices.Contains(p.Origins, m.Origin) }

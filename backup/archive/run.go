@@ -27,10 +27,8 @@ type Options struct {
 	Full       bool     // begin a new chain
 	// AllowPlaintext permits a backup without Recipients although the newest backup is encrypted.
 	AllowPlaintext bool
-	// Supersede permits a forced cluster to continue a location whose last backup is newer than its data; see forced.go.
+	// Supersede permits a forced cluster to take over a location from its predecessor; see forced.go.
 	Supersede bool
-	// Yield says that the next backup of a forced cluster's predecessor is not overdue yet. Supersede overrides it.
-	Yield bool
 	// MaySeal reports whether all nodes can read sealed manifests. It is required with Recipients.
 	MaySeal func(ctx context.Context) (bool, error)
 	// Scheduled permits finishing an interrupted backup whose revision is older than the call. The caller

@@ -76,7 +76,7 @@ func (a *attempt) run(ctx context.Context) {
 			zap.Int64("base", int64(result.Base)), zap.Int64("bytes", result.Bytes),
 			zap.Duration("took", result.Took))
 		st.Last, st.Error, st.Incomplete = result, "", Result{}
-		st.Yield = 0
+		st.Inherited = false
 		a.k.cfg.Metrics.made(&result)
 		if result.Base == 0 && !result.Unchanged {
 			st.LastFull = result.Time
@@ -100,7 +100,6 @@ func (a *attempt) options(now time.Time) archive.Options {
 	o.Hold, o.HoldFor, o.Moments = holdID(t.Location), k.holdFor(t), k.moments.after
 	o.Progress = func(p archive.Progress) { a.progress.Store(&p) }
 	o.Supersede = a.acceptsLoss()
-	o.Yield = t.yields(now)
 	if s := t.Schedule; s != nil {
 		o.Recipients, o.Full = s.Recipients, walltime.Elapsed(t.Status.LastFull, now, s.Full)
 		// An unencrypted schedule that works is not stopped by a single encrypted backup in between.
@@ -152,7 +151,7 @@ func (a *attempt) backup(ctx context.Context) (r Result, err error) {
 	return r, nil
 }
 
-// write makes the backup, unless its location has lost the earlier ones.
+// write makes the backup, unless its location has lost the earlier ones, or may be another cluster's.
 func (a *attempt) write(ctx context.Context, o archive.Options) (*archive.Manifest, error) {
 	to, err := a.k.cfg.Open(o.Location)
 	if err != nil {
@@ -163,6 +162,9 @@ func (a *attempt) write(ctx context.Context, o archive.Options) (*archive.Manife
 		return nil, err
 	}
 	if err := a.checkLoss(before); err != nil {
+		return nil, err
+	}
+	if err := a.checkUnclaimed(before); err != nil {
 		return nil, err
 	}
 	m, err := a.runOrSaveRest(ctx, to, o)

@@ -28,11 +28,9 @@ func TestForcedClusterStartsNewChain(t *testing.T) {
 			settings, _ := c.get(t.Context())
 			c.force(settings, last.Revision)
 		}
-		if got := c.expect(t, place, "when the original's backup is due", time.Minute, false, false); got.Status.Last.Revision != last.Revision {
-			t.Errorf("the forced cluster does not let the original go first: %+v", got.Status)
-		}
-		first := c.expect(t, place, "the first backup", time.Minute, false, false).Status.Last
-		second := c.expect(t, place, "the second backup", time.Minute, false, false).Status.Last
+		c.set(RequestSetting(place, &Request{ID: 1, AcceptLoss: true}))
+		first := c.expect(t, place, "the first backup", 5*time.Second, false, false).Status.Last
+		second := c.expect(t, place, "the second backup", 70*time.Second, false, false).Status.Last
 		if first.Revision <= last.Revision || first.Base != 0 || second.Base != first.Revision {
 			t.Errorf("after %+v, the backups are %+v and %+v", last, first, second)
 		}
@@ -74,7 +72,7 @@ func TestForcedClusterSparesNewerBackup(t *testing.T) {
 	}
 }
 
-// TestDrillLeavesLocationToOriginal requests backups before the original's next one is overdue.
+// TestDrillLeavesLocationToOriginal runs a forced cluster while the original is idle, and so writes no backups.
 func TestDrillLeavesLocationToOriginal(t *testing.T) {
 	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
 		const place = "/mnt"
@@ -83,6 +81,8 @@ func TestDrillLeavesLocationToOriginal(t *testing.T) {
 		last := c.expect(t, place, "the original", 150*time.Second, false, false).Status.Last
 		settings, _ := c.get(t.Context())
 		c.force(settings, last.Revision)
+		c.expect(t, place, "before the next backup is due", 5*time.Second, true, false)
+		c.expect(t, place, "long after it was due", 20*time.Minute, true, false)
 		var id uint64
 		refused := func(what string) {
 			t.Helper()
@@ -102,6 +102,29 @@ func TestDrillLeavesLocationToOriginal(t *testing.T) {
 		first := c.expect(t, place, "accepted", 5*time.Second, false, false).Status.Last
 		if next := c.expect(t, place, "the next backup", 70*time.Second, false, false).Status.Last; next.Base != first.Revision {
 			t.Errorf("after %+v, the last backup is %+v", first, next)
+		}
+	})
+}
+
+// TestDrillLeavesEmptyLocation forces a cluster before the original has written its first backup.
+func TestDrillLeavesEmptyLocation(t *testing.T) {
+	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
+		const place, own = "/mnt", "/drill"
+		c.mount(place)
+		c.mount(own)
+		schedule := ScheduleSetting(place, &Schedule{Since: time.Now(), Every: time.Minute, Full: time.Hour})
+		c.force(map[string][]byte{schedule.Name: schedule.Value}, 1)
+		c.schedule(own)
+		c.expect(t, place, "the original's location", 5*time.Minute, true, false)
+		if refs, err := c.at[place].Backups(t.Context()); len(refs) > 0 || err != nil {
+			t.Errorf("the original's location has the backups %+v: %v", refs, err)
+		}
+		if st := c.expect(t, own, "the drill's location", 0, false, false).Status; st.Last.Time.IsZero() {
+			t.Errorf("the drill's location has no backup: %+v", st)
+		}
+		c.set(RequestSetting(place, &Request{ID: 1, AcceptLoss: true}))
+		if st := c.expect(t, place, "accepted", 3*time.Minute, false, false).Status; st.Last.Base == 0 {
+			t.Errorf("the schedule has not resumed: %+v", st)
 		}
 	})
 }

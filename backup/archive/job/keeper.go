@@ -194,10 +194,11 @@ func (k *Keeper) look(ctx context.Context, l *location, aliases []*Target) {
 			return
 		}
 	}
-	if t.Schedule == nil || t.yields(now) {
+	if t.Schedule == nil {
 		return
 	}
-	due := t.Status.Error != "" || walltime.Elapsed(t.Status.Last.Time, now, t.Schedule.Every)
+	// An inherited schedule is tried at once, so that status tells the operator what it waits for.
+	due := t.Status.Error != "" || t.Status.Inherited || walltime.Elapsed(t.Status.Last.Time, now, t.Schedule.Every)
 	early := l.backlog.pressing && !k.cfg.NoSpace() // while a node is full, there is no hold to save
 	if (due || early) && !time.Now().Before(l.retry) {
 		k.start(ctx, l, &attempt{primary: t, target: *t})

@@ -93,8 +93,8 @@ type Status struct {
 	Lost Loss `json:"lost,omitzero"`
 	// Incomplete is the last backup that lacks ranges; zero if a complete one has followed it.
 	Incomplete Result `json:"incomplete,omitzero"`
-	// Yield is how long after Last a forced cluster leaves the location to the original; see Target.yields.
-	Yield time.Duration `json:"yield,omitempty"`
+	// Inherited says that the cluster from which this one was forced had a schedule here, and that no backup has succeeded since.
+	Inherited bool `json:"inherited,omitempty"`
 }
 
 // Result describes a backup that succeeded.

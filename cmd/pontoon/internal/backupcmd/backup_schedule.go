@@ -44,8 +44,8 @@ defaults apply to new schedules. With no arguments, list the schedules and their
 
 The cluster retains the history that the next backup needs, even across compactions.
 
-Backups fail if their directory has lost the earlier ones, or if a cluster that was started with --force-new-cluster
-finds a backup that is newer than its data. They resume after pontoon backup create --accept-loss.`,
+Backups fail if their directory has lost the earlier ones, and after --force-new-cluster, because the original
+cluster may still use the location. They resume after pontoon backup create --accept-loss.`,
 		Example: `  pontoon backup schedule s3://backups/prod --every 5m --full 7d --keep 30d
   pontoon backup schedule
   pontoon backup schedule s3://backups/prod --off`,

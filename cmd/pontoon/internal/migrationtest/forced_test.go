@@ -173,9 +173,9 @@ func TestForcedClusterKeepsSettings(t *testing.T) {
 	if len(job.Scheduled(job.Targets(settings))) != 1 {
 		t.Error("the schedule is gone")
 	}
-	// It is not "newer than the data", but the original's next backup is not due for an hour.
+	// It is not "newer than the data", but the original may be idle.
 	if st := backUp(t, n, location, job.Request{ID: 4}); !strings.Contains(st.RequestError, "may still be running") {
-		t.Errorf("the forced cluster does not let the original go first: %+v", st)
+		t.Errorf("the forced cluster does not leave the location to the original: %+v", st)
 	}
 	if st := backUp(t, n, location, job.Request{ID: 5, AcceptLoss: true}); st.RequestError != "" || st.Last.Base != 0 {
 		t.Errorf("the first backup of the forced cluster should be full: %+v", st)
