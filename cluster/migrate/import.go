@@ -26,6 +26,9 @@ type Target struct {
 	bootstrap.Config
 	FS       vfs.FS // nil: the machine's file system
 	DiskFree func() (free, total uint64, err error)
+	// Labels are the node's. AllowExcluded accepts replicas even if a restored placement rule excludes those labels.
+	Labels        map[string]string
+	AllowExcluded bool
 }
 
 // Import writes a history to the target, for the inherited cluster or, if that is nil, the one that the flags describe.

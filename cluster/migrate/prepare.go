@@ -85,6 +85,9 @@ func (d *DataDir) migrateTo(ctx context.Context, staging string) (join []*pontoo
 		Paths: d.Etcd, Alone: d.ForceNewCluster, Peers: peers, Listener: l, Credentials: creds,
 		Dial: d.Dialer.Dial, Diagnose: d.Dialer.Diagnose, Logger: d.Logger,
 		Import: func(ctx context.Context, self uint64, chosen *pontoonpb.EtcdState, from restore.Source) error {
+			if err := d.CheckNotExcluded(from.Header().Settings); err != nil {
+				return err
+			}
 			i := bootstrap.Inherit(&d.Config, chosen.ClusterId, self, chosen.Members)
 			i.Chosen, i.Lossy = chosen, d.ForceNewCluster || chosen.Term <= 1 // etcd's first election is in term 2
 			return d.importStaged(ctx, staging, from, i)

@@ -71,6 +71,8 @@ type Config struct {
 	EtcdWALDir string
 	// ForceNewCluster drops all other members. For Pontoon's own data, it needs Injected.Salvage.
 	ForceNewCluster bool
+	// AllowExcludedReplicas lets the node import keys even if a restored placement rule excludes it.
+	AllowExcludedReplicas bool
 	// MovedFrom is the peer URL that this node had before AdvertisePeerURLs changed. It admits the new address
 	// without the placement quorum, for a cluster that moves as a whole. It has no effect once the move is complete.
 	MovedFrom string

@@ -54,7 +54,14 @@ func Restore(
 }
 
 func (c *Config) importTarget() *migrate.Target {
-	return &migrate.Target{Config: *c.bootstrapConfig(), FS: c.FS, DiskFree: c.DiskFree}
+	return &migrate.Target{
+		Config: *c.bootstrapConfig(), FS: c.FS, DiskFree: c.DiskFree, Labels: c.Labels, AllowExcluded: c.AllowExcludedReplicas,
+	}
+}
+
+// CheckNotExcluded reports whether the placement rules in the settings of an import allow this node.
+func (c *Config) CheckNotExcluded(settings map[string][]byte) error {
+	return c.importTarget().CheckNotExcluded(settings)
 }
 
 // CheckImport reports whether the flags and the data directory allow an import. Import also calls it.

@@ -58,6 +58,7 @@ func machines(t *testing.T, n int) (out []*machine) {
 type history struct {
 	stored, logged, valueBytes int
 	restored, ambiguous        bool
+	settings                   map[string][]byte // as in a snapshot of Pontoon
 }
 
 func key(i int) []byte { return fmt.Appendf(nil, "key-%05d", i) }
@@ -68,7 +69,7 @@ func (h history) value(i int) []byte { return fmt.Appendf(nil, "%0*d", h.valueBy
 func (h history) write(t *testing.T, m *machine, cluster []*machine) {
 	p := etcddir.In(m.Dir, "")
 	check(t, os.RemoveAll(p.Member), os.MkdirAll(filepath.Dir(p.DB()), 0o700), os.Mkdir(filepath.Join(p.Member, "wal"), 0o700))
-	var meta etcdfile.Meta
+	meta := etcdfile.Meta{Settings: h.settings}
 	for _, m := range cluster {
 		value, _ := json.Marshal(m.Member)
 		meta.Members = append(meta.Members, etcdfile.Record{Key: fmt.Appendf(nil, "%x", m.ID), Value: value})

@@ -4,8 +4,13 @@ import (
 	"archive/zip"
 	"errors"
 	"os"
+	"strings"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/cluster/migrate"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
@@ -37,6 +42,42 @@ func TestRestoredByEtcdutl(t *testing.T) {
 			if put.GetHeader().GetRevision() <= want.revision {
 				t.Errorf("a put: %v, %v", put, err)
 			}
+		})
+	}
+}
+
+// TestRestoredRuleExcludesNode starts a directory that etcdutl has restored from a snapshot with a placement rule.
+func TestRestoredRuleExcludesNode(t *testing.T) {
+	t.Parallel()
+	strict := &rule.Rule{Prefix: "key-", Require: []string{"region=eu"}}
+	withFallback := &rule.Rule{Prefix: "key-", Require: []string{"region=eu"}, Fallback: true}
+	eu, us := map[string]string{"region": "eu"}, map[string]string{"region": "us"}
+	for name, tc := range map[string]struct {
+		rule    *rule.Rule
+		labels  map[string]string
+		refusal string
+	}{
+		"excluded":  {strict, us, "excludes this node"},
+		"no labels": {strict, nil, "may exclude this node"},
+		"eligible":  {strict, eu, ""},
+		"fallback":  {withFallback, us, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ms := machines(t, 1)
+			h := history{stored: 3, restored: true, settings: map[string][]byte{tc.rule.Setting(): tc.rule.Value()}}
+			h.write(t, ms[0], ms)
+			if tc.refusal != "" {
+				c := ms[0].config()
+				c.Labels = tc.labels
+				n, err := launch(t.Context(), c)
+				stop(n)
+				if err == nil || !strings.Contains(err.Error(), tc.refusal) || migrate.HasData(vfs.Default, c.DataDir) {
+					t.Fatalf("got %v, want %q and no data", err, tc.refusal)
+				}
+			}
+			n := start(t, func(c *node.Config) { c.Labels, c.AllowExcludedReplicas = tc.labels, tc.refusal != "" }, ms[0])[0]
+			h.verify(t, ms[0], read(t, n))
 		})
 	}
 }

@@ -33,8 +33,6 @@ type importOptions struct {
 	offline bool
 	// keepMembers stores the membership with the data, as `snapshot restore` does.
 	keepMembers bool
-	// allowExcluded accepts replicas on a node that a restored placement rule excludes.
-	allowExcluded bool
 }
 
 // importFlags registers the flags of `pontoon import`, which the server has as well.
@@ -55,7 +53,7 @@ func (o *serverOptions) importFlags(fs *pflag.FlagSet) {
 		"mark the history as compacted, so that watchers resynchronize (required with --bump-revision)")
 	fs.BoolVar(&i.WithoutAuth, "without-auth", false,
 		"do not import users and roles; all clients get full access")
-	fs.BoolVar(&i.allowExcluded, "allow-excluded-replicas", false,
+	fs.BoolVar(&o.cfg.AllowExcludedReplicas, "allow-excluded-replicas", false,
 		"import keys even if a placement rule excludes this node; they move once the cluster runs")
 }
 
@@ -221,7 +219,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 	if err != nil {
 		return interrupted(ctx, err)
 	}
-	if err := checkNotExcluded(from.Header().Settings, o); err != nil {
+	if err := o.cfg.CheckNotExcluded(from.Header().Settings); err != nil {
 		return err
 	}
 	fmt.Fprintln(out, text)

@@ -131,23 +131,3 @@ func (s *pastSource) balanceOf(name string, value []byte, replicas int) []byte {
 	value, _ = json.Marshal(set) // it was JSON before
 	return value
 }
-
-// checkNotExcluded rejects an import on a node that a strict rule excludes. Each node computes the initial replicas without
-// knowing the labels of the others, so it may get any keys.
-func checkNotExcluded(settings map[string][]byte, o *serverOptions) error {
-	if o.imports.allowExcluded {
-		return nil
-	}
-	const accept = "pass --allow-excluded-replicas to keep the rule's keys here until the running cluster has moved them"
-	for _, r := range rule.FromSettings(settings).All() {
-		switch {
-		case r.Strict() && len(o.cfg.Labels) == 0:
-			return fmt.Errorf("the restored placement rule for %v may exclude this node (%s): pass the node's --node-labels, or %s",
-				r, r.Summary(), accept)
-		case r.Excludes(o.cfg.Labels):
-			return fmt.Errorf("the restored placement rule for %v excludes this node (%s): restore only on nodes that all rules "+
-				"allow, and let the others join afterwards, or %s", r, r.Summary(), accept)
-		}
-	}
-	return nil
-}
