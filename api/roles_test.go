@@ -33,6 +33,7 @@ var leastRole = map[string][]string{
 		"LeaseOwners/ListOwned", "LeaseOwners/GrantOwned", "LeaseOwners/RevokeOwned",
 		"Namespaces/NamespaceSet", "Namespaces/NamespaceRemove",
 		"Tenants/TenantCreate", "Tenants/TenantDelete", "Tenants/TenantForget", "Tenants/TenantRaiseStart",
+		"Tenants/TenantIdentify", // like Admin/Keys, it is also for users that may read the prefix
 	},
 }
 

@@ -126,6 +126,7 @@ var levels = map[string]Level{
 
 	"Namespaces/NamespaceList": Off,
 	"Tenants/TenantList":       Off,
+	"Tenants/TenantIdentify":   Off,
 
 	"Calls/Carry": Off, // the calls that it carries are recorded
 

@@ -64,3 +64,7 @@ func (c tenantCalls) RaiseFloor(ctx context.Context, row *pontoonpb.TenantFloor)
 	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_CompactTenant{CompactTenant: row}}, false)
 	return err
 }
+
+func (c tenantCalls) Identifies(ctx context.Context) error {
+	return c.RequireFeatures(ctx, catalog.FeatureClosedTenants)
+}

@@ -54,6 +54,8 @@ func (c *client) may(req any) error {
 		return c.copy.Check(c.Identity)
 	case *pontoonpb.KeysRequest:
 		return c.readBelow(r.GetPrefix())
+	case *pontoonpb.TenantIdentifyRequest:
+		return c.readBelow(r.GetPrefix())
 	case *pb.AlarmRequest:
 		if r.GetAction() == pb.AlarmRequest_GET {
 			return c.copy.Check(c.Identity)

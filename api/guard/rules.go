@@ -143,6 +143,7 @@ var rules = map[string]*Rule{
 
 	pontoonpb.Tenants_TenantCreate_FullMethodName:     {root, nil},
 	pontoonpb.Tenants_TenantList_FullMethodName:       {operator, nil},
+	pontoonpb.Tenants_TenantIdentify_FullMethodName:   {request, nil}, // needs read permission for the prefix
 	pontoonpb.Tenants_TenantDelete_FullMethodName:     {root, nil},
 	pontoonpb.Tenants_TenantForget_FullMethodName:     {root, nil},
 	pontoonpb.Tenants_TenantRaiseStart_FullMethodName: {root, nil},

@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cluster/adopt"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -79,6 +80,23 @@ func (s *Service) TenantList(ctx context.Context, r *pontoonpb.TenantListRequest
 		return s.addAdoptions(ctx, c, resp)
 	})
 	return resp, nil
+}
+
+// TenantIdentify implements pontoonpb.TenantsServer.
+func (s *Service) TenantIdentify(ctx context.Context, r *pontoonpb.TenantIdentifyRequest) (*pontoonpb.TenantIdentifyResponse, error) {
+	// A standby that has had a response needs one from then on, which a node of 0.9.0 cannot give.
+	if err := s.ask(ctx, s.deps.Placement.Identifies); err != nil {
+		return nil, err
+	}
+	c, err := s.deps.Users(ctx)
+	if err != nil {
+		return nil, err
+	}
+	t := lookup.OfKey(c.Tenants(), r.Prefix)
+	if t == nil || t.Deleting {
+		return nil, status.Error(codes.NotFound, "pontoon: the prefix belongs to no tenant")
+	}
+	return &pontoonpb.TenantIdentifyResponse{Created: t.Created}, nil
 }
 
 // briefly returns the context for a read that a command can do without.

@@ -23,7 +23,7 @@
 //   - At the cut, all copies are above Record.Base, the source is below it, and the destination is compacted to it.
 //     So no revision that a client remembers from the source is valid in the destination. In a tenant, raising its
 //     start replaces the compaction. A clone has no such clients.
-//   - No key is written to the successor of a tenant, or copied from that of Spec.SourceNamespace.
+//   - No key is written to the successor of a tenant, or copied from that of the source's tenant that contains Spec.Prefix.
 //   - No key is copied that the source itself is still adopting.
 //   - Keys are created and last changed in the source's order, so locks and queues keep their ranks.
 //   - Leases have a TTL of over a century until the cut, so they need no running adopter.

@@ -56,9 +56,9 @@ type Spec struct {
 	// User owns the leases in the destination. If it has a Namespace, As begins with that.
 	User      string `json:"user,omitempty"`
 	Namespace string `json:"namespace,omitempty"`
-	// SourceNamespace is the source's namespace that contains Prefix, if any.
+	// SourceNamespace is the source's namespace that contains Prefix, if there is one and the source's user may list it.
 	SourceNamespace string `json:"sourceNamespace,omitempty"`
-	// SourceCreated identifies the tenant that has it, if the source is running and has shown its record.
+	// SourceCreated identifies the source's tenant that contains Prefix, if the source is running and has told.
 	SourceCreated *int64 `json:"sourceCreated,omitempty"`
 }
 

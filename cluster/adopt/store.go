@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
@@ -27,6 +28,8 @@ type store struct {
 	revision int64 // of pages; 0: the current one
 	paging   paging
 	owners   leaseowner.Filter // limits leaseIDs
+	// identifyAfter is when a source that has not identified its tenant, such as an etcd, is asked again.
+	identifyAfter time.Time
 
 	// These adapt to the store and its data; see page.go.
 	pageKeys, namesMax, depth, txnGets int

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
@@ -94,22 +95,43 @@ func (s *session) send(ctx context.Context, txn *pb.TxnRequest) (*pb.TxnResponse
 	return resp, s.withTenantRemedy(err)
 }
 
-// bindSource sets SourceCreated if it is unknown, and reports whether the source still has that tenant.
+// identifyPause spares a source that identifies no tenant a request with every write. It may yet do so after an upgrade.
+const identifyPause = time.Minute
+
+// bindSource sets SourceCreated if it is unknown, and reports whether the source still has that tenant. An adoption that is wider
+// than one tenant is bound to none: the end of one must not stop it for its other keys.
 func (s *Spec) bindSource(ctx context.Context, src *store) (same bool, _ error) {
-	if s.SourceNamespace == "" || s.From.Snapshot != "" {
+	bound := s.SourceCreated != nil
+	if s.Prefix == "" || s.From.Snapshot != "" || !bound && time.Now().Before(src.identifyAfter) {
 		return true, nil
 	}
-	switch now, err := lookup.One(ctx, src.conn, s.SourceNamespace); codeOf(err) {
+	switch created, err := s.sourceTenantCreated(ctx, src); codeOf(err) {
 	case codes.OK:
-		s.SourceCreated = cmp.Or(s.SourceCreated, &now.Tenant.Created)
-		return *s.SourceCreated == now.Tenant.Created, nil
+		s.SourceCreated = cmp.Or(s.SourceCreated, &created)
+		return *s.SourceCreated == created, nil
 	case codes.NotFound:
-		return s.SourceCreated == nil, nil
+		return !bound, nil
 	case codes.Unimplemented, codes.FailedPrecondition, codes.PermissionDenied: // it has no records, or hides them
+		if bound {
+			return false, fmt.Errorf("failed to check that the source still has the tenant: %w; "+
+				"its user needs read permission for the prefix, and the root role until it has finished its upgrade from 0.9.0", err)
+		}
+		src.identifyAfter = time.Now().Add(identifyPause)
 		return true, nil
 	default:
 		return false, err
 	}
+}
+
+// sourceTenantCreated returns AuthTenant.Created of the source's tenant that has all adopted keys.
+func (s *Spec) sourceTenantCreated(ctx context.Context, src *store) (int64, error) {
+	resp, err := pontoonpb.NewTenantsClient(src.conn).TenantIdentify(ctx, &pontoonpb.TenantIdentifyRequest{Prefix: []byte(s.Prefix)})
+	olderRelease := codeOf(err) == codes.Unimplemented || codeOf(err) == codes.FailedPrecondition
+	if !olderRelease || s.SourceNamespace == "" {
+		return resp.GetCreated(), err
+	}
+	listed, err := lookup.One(ctx, src.conn, s.SourceNamespace) // 0.9.0 shows tenants only to root and operators
+	return listed.GetTenant().GetCreated(), err
 }
 
 // checkSourceTenant must come between a read and its write. Otherwise a standby would follow the deletion of its tenant,

@@ -9,14 +9,19 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
+
+var errUnknownMethod = status.Error(codes.Unimplemented, "unknown method")
 
 func (f *fake) serveTenants(req any) (proto.Message, error) {
 	switch r := req.(type) {
@@ -39,6 +44,14 @@ func (f *fake) serveTenants(req any) (proto.Message, error) {
 			}
 		}
 		return resp, nil
+	case *pontoonpb.TenantIdentifyRequest:
+		if !f.pontoon && len(f.tenants) == 0 {
+			return nil, errUnknownMethod
+		}
+		if t := lookup.OfKey(f.tenants, r.Prefix); t != nil && !t.Deleting {
+			return &pontoonpb.TenantIdentifyResponse{Created: t.Created}, nil
+		}
+		return nil, tenancy.ErrGone
 	case *pontoonpb.TenantRaiseStartRequest:
 		t := lookup.OfKey(f.tenants, r.Prefix)
 		t.Start = max(t.Start, r.Start)
@@ -234,6 +247,79 @@ func TestSuccessorInSource(t *testing.T) {
 			}
 		})
 	}
+}
+
+// failIdentify makes a source fail TenantIdentify.
+func (w *world) failIdentify(err error) {
+	w.before = func(_ link, req any) error {
+		if _, ok := req.(*pontoonpb.TenantIdentifyRequest); ok {
+			return err
+		}
+		return nil
+	}
+}
+
+// TestSourceDeletesTenant deletes the source's tenant /r/. A spec has no SourceNamespace if its user may not list tenants.
+func TestSourceDeletesTenant(t *testing.T) {
+	for name, tc := range map[string]struct {
+		prefix, namespace string
+		before, after     error  // of TenantIdentify, before and after the deletion
+		stops             string // empty: the copy follows the deletion
+	}{
+		"reader":                 {prefix: "/r/", stops: sourceTenantEnded},
+		"reader of a part":       {prefix: "/r/o", stops: sourceTenantEnded},
+		"reader loses its role":  {prefix: "/r/", after: rpctypes.ErrGRPCPermissionDenied, stops: "failed to check"},
+		"root during an upgrade": {prefix: "/r/", namespace: "/r/", after: status.Error(codes.FailedPrecondition, ""), stops: sourceTenantEnded},
+		"root of 0.9.0":          {prefix: "/r/", namespace: "/r/", before: errUnknownMethod, after: errUnknownMethod, stops: sourceTenantEnded},
+		"etcd":                   {prefix: "/r/", before: errUnknownMethod, after: errUnknownMethod},
+		"several tenants":        {prefix: "/"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, 1, []Spec{{Name: "a", Prefix: tc.prefix, As: "/copy" + tc.prefix, SourceNamespace: tc.namespace}}, func(w *world) {
+				src := w.sources["a"]
+				src.setTenants("/r/", "/s/")
+				w.failIdentify(tc.before)
+				w.create()
+				w.must(w.followDuring(func() { src.put("/r/old", "", 0) }))
+				err := w.followDuring(func() {
+					w.failIdentify(tc.after)
+					src.tenants[0].Created++
+					src.write(deleteOp([]byte("/r/old"), nil))
+				})
+				if tc.stops == "" {
+					w.must(err)
+				} else {
+					w.wantError(err, tc.stops)
+				}
+				if kept := w.dst.live["/copy/r/old"] != nil; kept != (tc.stops != "") {
+					w.failf("the copy has %q", slices.Sorted(maps.Keys(w.dst.live)))
+				}
+			})
+		})
+	}
+}
+
+// TestStandbyBindsAfterUpgrade upgrades the source while the adopter of a reader is running.
+func TestStandbyBindsAfterUpgrade(t *testing.T) {
+	inWorld(t, 1, []Spec{{Name: "a", Prefix: "/r/", As: "/copy/"}}, func(w *world) {
+		src := w.sources["a"]
+		src.setTenants("/r/")
+		w.failIdentify(errUnknownMethod)
+		w.create()
+		for i, step := range []func(){
+			func() { w.failIdentify(nil) },
+			func() { src.put("/r/old", "", 0) },
+			func() {
+				src.tenants[0].Created++
+				src.write(deleteOp([]byte("/r/old"), nil))
+			},
+		} {
+			defer time.AfterFunc(time.Duration(i+1)*2*identifyPause, func() { w.locked(step) }).Stop()
+		}
+		ctx, cancel := context.WithTimeout(w.t.Context(), 10*identifyPause)
+		defer cancel()
+		w.wantError(w.adopter(unlimited).Follow(ctx, "a"), sourceTenantEnded)
+	})
 }
 
 // The list of tenants must not make an abort need a higher --max-txn-ops than the copy does.

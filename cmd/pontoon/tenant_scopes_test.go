@@ -16,6 +16,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // tenantHost is a user of a cluster with tenants. All passwords are "pw".
@@ -343,6 +345,38 @@ func TestRestoreSparesSuccessor(t *testing.T) {
 		}
 		h.delete("blue")
 		plain.run(0, restore+"/blue/", "1 key restored")
+	})
+}
+
+// TestIdentifyTenant makes the request by which a standby notices the deletion of its tenant, as a user that may read a part of it.
+func TestIdentifyTenant(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "blue green", func(h tenantHost) {
+		ctx := t.Context()
+		h.must(h.cli.RoleAdd(ctx, "reader"))
+		h.must(h.cli.RoleGrantPermission(ctx, "reader", "/blue/orders/", "/blue/orders0", clientv3.PermissionType(clientv3.PermRead)))
+		h.must(h.cli.UserAdd(ctx, "reader", "pw"))
+		h.must(h.cli.UserGrantRole(ctx, "reader", "reader"))
+		identify := func(user, prefix string, want codes.Code) int64 {
+			t.Helper()
+			api := pontoonpb.NewTenantsClient(h.as(user).cli.ActiveConnection())
+			resp, err := api.TenantIdentify(ctx, &pontoonpb.TenantIdentifyRequest{Prefix: []byte(prefix)})
+			if status.Code(err) != want {
+				t.Fatalf("%s asks about %q: got %v, want %v", user, prefix, err, want)
+			}
+			return resp.GetCreated()
+		}
+		first := identify("reader", "/blue/orders/", codes.OK)
+		identify("reader", "/green/", codes.PermissionDenied)
+		identify("green", "/blue/orders/", codes.PermissionDenied)
+		identify("root", "/", codes.NotFound)
+		h.put("/blue/orders/1", "paid")
+		h.delete("blue")
+		identify("root", "/blue/orders/", codes.NotFound)
+		h.create("blue")
+		if successor := identify("root", "/blue/orders/", codes.OK); successor == first {
+			t.Errorf("the tenant and its successor were both created at %d", first)
+		}
 	})
 }
 

@@ -34,6 +34,8 @@ type Placement interface {
 	// PutQuota stores the setting of a quota, or fails with ErrGone if the deletion of t has begun.
 	PutQuota(ctx context.Context, t *pontoonpb.AuthTenant, name string, value []byte) error
 	Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
+	// Identifies fails with FailedPrecondition until the upgrade from 0.9.0 is finished.
+	Identifies(context.Context) error
 }
 
 // Node is what package api needs of its node in order to serve tenants.

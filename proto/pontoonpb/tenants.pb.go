@@ -654,6 +654,94 @@ func (x *TenantAdoption) GetError() string {
 	return ""
 }
 
+type TenantIdentifyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"` // the caller must be permitted to read it; NotFound: it is in no tenant, or in one that is being deleted
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TenantIdentifyRequest) Reset() {
+	*x = TenantIdentifyRequest{}
+	mi := &file_tenants_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantIdentifyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantIdentifyRequest) ProtoMessage() {}
+
+func (x *TenantIdentifyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tenants_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantIdentifyRequest.ProtoReflect.Descriptor instead.
+func (*TenantIdentifyRequest) Descriptor() ([]byte, []int) {
+	return file_tenants_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *TenantIdentifyRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+type TenantIdentifyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Created       int64                  `protobuf:"varint,1,opt,name=created,proto3" json:"created,omitempty"` // as in AuthTenant
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TenantIdentifyResponse) Reset() {
+	*x = TenantIdentifyResponse{}
+	mi := &file_tenants_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantIdentifyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantIdentifyResponse) ProtoMessage() {}
+
+func (x *TenantIdentifyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_tenants_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantIdentifyResponse.ProtoReflect.Descriptor instead.
+func (*TenantIdentifyResponse) Descriptor() ([]byte, []int) {
+	return file_tenants_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *TenantIdentifyResponse) GetCreated() int64 {
+	if x != nil {
+		return x.Created
+	}
+	return 0
+}
+
 type TenantDeleteRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tenant        string                 `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`       // as in TenantListRequest
@@ -665,7 +753,7 @@ type TenantDeleteRequest struct {
 
 func (x *TenantDeleteRequest) Reset() {
 	*x = TenantDeleteRequest{}
-	mi := &file_tenants_proto_msgTypes[7]
+	mi := &file_tenants_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +765,7 @@ func (x *TenantDeleteRequest) String() string {
 func (*TenantDeleteRequest) ProtoMessage() {}
 
 func (x *TenantDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[7]
+	mi := &file_tenants_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +778,7 @@ func (x *TenantDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantDeleteRequest.ProtoReflect.Descriptor instead.
 func (*TenantDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{7}
+	return file_tenants_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TenantDeleteRequest) GetTenant() string {
@@ -729,7 +817,7 @@ type TenantDeleteResponse struct {
 
 func (x *TenantDeleteResponse) Reset() {
 	*x = TenantDeleteResponse{}
-	mi := &file_tenants_proto_msgTypes[8]
+	mi := &file_tenants_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -741,7 +829,7 @@ func (x *TenantDeleteResponse) String() string {
 func (*TenantDeleteResponse) ProtoMessage() {}
 
 func (x *TenantDeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[8]
+	mi := &file_tenants_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -754,7 +842,7 @@ func (x *TenantDeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantDeleteResponse.ProtoReflect.Descriptor instead.
 func (*TenantDeleteResponse) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{8}
+	return file_tenants_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TenantDeleteResponse) GetTenant() *AuthTenant {
@@ -816,7 +904,7 @@ type TenantForgetRequest struct {
 
 func (x *TenantForgetRequest) Reset() {
 	*x = TenantForgetRequest{}
-	mi := &file_tenants_proto_msgTypes[9]
+	mi := &file_tenants_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -828,7 +916,7 @@ func (x *TenantForgetRequest) String() string {
 func (*TenantForgetRequest) ProtoMessage() {}
 
 func (x *TenantForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[9]
+	mi := &file_tenants_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -841,7 +929,7 @@ func (x *TenantForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantForgetRequest.ProtoReflect.Descriptor instead.
 func (*TenantForgetRequest) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{9}
+	return file_tenants_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TenantForgetRequest) GetTenant() string {
@@ -869,7 +957,7 @@ type TenantForgetResponse struct {
 
 func (x *TenantForgetResponse) Reset() {
 	*x = TenantForgetResponse{}
-	mi := &file_tenants_proto_msgTypes[10]
+	mi := &file_tenants_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -881,7 +969,7 @@ func (x *TenantForgetResponse) String() string {
 func (*TenantForgetResponse) ProtoMessage() {}
 
 func (x *TenantForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[10]
+	mi := &file_tenants_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -894,7 +982,7 @@ func (x *TenantForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantForgetResponse.ProtoReflect.Descriptor instead.
 func (*TenantForgetResponse) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{10}
+	return file_tenants_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TenantForgetResponse) GetName() string {
@@ -929,7 +1017,7 @@ type TenantRaiseStartRequest struct {
 
 func (x *TenantRaiseStartRequest) Reset() {
 	*x = TenantRaiseStartRequest{}
-	mi := &file_tenants_proto_msgTypes[11]
+	mi := &file_tenants_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1029,7 @@ func (x *TenantRaiseStartRequest) String() string {
 func (*TenantRaiseStartRequest) ProtoMessage() {}
 
 func (x *TenantRaiseStartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[11]
+	mi := &file_tenants_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1042,7 @@ func (x *TenantRaiseStartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantRaiseStartRequest.ProtoReflect.Descriptor instead.
 func (*TenantRaiseStartRequest) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{11}
+	return file_tenants_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TenantRaiseStartRequest) GetPrefix() []byte {
@@ -986,7 +1074,7 @@ type TenantChangeResponse struct {
 
 func (x *TenantChangeResponse) Reset() {
 	*x = TenantChangeResponse{}
-	mi := &file_tenants_proto_msgTypes[12]
+	mi := &file_tenants_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -998,7 +1086,7 @@ func (x *TenantChangeResponse) String() string {
 func (*TenantChangeResponse) ProtoMessage() {}
 
 func (x *TenantChangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[12]
+	mi := &file_tenants_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1011,7 +1099,7 @@ func (x *TenantChangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantChangeResponse.ProtoReflect.Descriptor instead.
 func (*TenantChangeResponse) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{12}
+	return file_tenants_proto_rawDescGZIP(), []int{14}
 }
 
 // TenantAddCommand is the replicated form of TenantCreateRequest.
@@ -1029,7 +1117,7 @@ type TenantAddCommand struct {
 
 func (x *TenantAddCommand) Reset() {
 	*x = TenantAddCommand{}
-	mi := &file_tenants_proto_msgTypes[13]
+	mi := &file_tenants_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1041,7 +1129,7 @@ func (x *TenantAddCommand) String() string {
 func (*TenantAddCommand) ProtoMessage() {}
 
 func (x *TenantAddCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[13]
+	mi := &file_tenants_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1054,7 +1142,7 @@ func (x *TenantAddCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantAddCommand.ProtoReflect.Descriptor instead.
 func (*TenantAddCommand) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{13}
+	return file_tenants_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TenantAddCommand) GetName() string {
@@ -1110,7 +1198,7 @@ type TenantForgetCommand struct {
 
 func (x *TenantForgetCommand) Reset() {
 	*x = TenantForgetCommand{}
-	mi := &file_tenants_proto_msgTypes[14]
+	mi := &file_tenants_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1122,7 +1210,7 @@ func (x *TenantForgetCommand) String() string {
 func (*TenantForgetCommand) ProtoMessage() {}
 
 func (x *TenantForgetCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[14]
+	mi := &file_tenants_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1135,7 +1223,7 @@ func (x *TenantForgetCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantForgetCommand.ProtoReflect.Descriptor instead.
 func (*TenantForgetCommand) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{14}
+	return file_tenants_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TenantForgetCommand) GetRetired() []*AuthRetired {
@@ -1211,7 +1299,11 @@ const file_tenants_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05phase\x18\x02 \x01(\tR\x05phase\x12\x16\n" +
 	"\x06source\x18\x03 \x01(\tR\x06source\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"|\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"/\n" +
+	"\x15TenantIdentifyRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\"2\n" +
+	"\x16TenantIdentifyResponse\x12\x18\n" +
+	"\acreated\x18\x01 \x01(\x03R\acreated\"|\n" +
 	"\x13TenantDeleteRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x18\n" +
 	"\apreview\x18\x02 \x01(\bR\apreview\x123\n" +
@@ -1245,11 +1337,12 @@ const file_tenants_proto_rawDesc = "" +
 	"\vcertificate\x18\x06 \x01(\bR\vcertificate\"]\n" +
 	"\x13TenantForgetCommand\x120\n" +
 	"\aretired\x18\x01 \x03(\v2\x16.pontoonpb.AuthRetiredR\aretired\x12\x14\n" +
-	"\x05label\x18\x02 \x01(\tR\x05label2\xaa\x03\n" +
+	"\x05label\x18\x02 \x01(\tR\x05label2\x83\x04\n" +
 	"\aTenants\x12Q\n" +
 	"\fTenantCreate\x12\x1e.pontoonpb.TenantCreateRequest\x1a\x1f.pontoonpb.TenantCreateResponse\"\x00\x12K\n" +
 	"\n" +
-	"TenantList\x12\x1c.pontoonpb.TenantListRequest\x1a\x1d.pontoonpb.TenantListResponse\"\x00\x12Q\n" +
+	"TenantList\x12\x1c.pontoonpb.TenantListRequest\x1a\x1d.pontoonpb.TenantListResponse\"\x00\x12W\n" +
+	"\x0eTenantIdentify\x12 .pontoonpb.TenantIdentifyRequest\x1a!.pontoonpb.TenantIdentifyResponse\"\x00\x12Q\n" +
 	"\fTenantDelete\x12\x1e.pontoonpb.TenantDeleteRequest\x1a\x1f.pontoonpb.TenantDeleteResponse\"\x00\x12Q\n" +
 	"\fTenantForget\x12\x1e.pontoonpb.TenantForgetRequest\x1a\x1f.pontoonpb.TenantForgetResponse\"\x00\x12Y\n" +
 	"\x10TenantRaiseStart\x12\".pontoonpb.TenantRaiseStartRequest\x1a\x1f.pontoonpb.TenantChangeResponse\"\x00B/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
@@ -1266,7 +1359,7 @@ func file_tenants_proto_rawDescGZIP() []byte {
 	return file_tenants_proto_rawDescData
 }
 
-var file_tenants_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_tenants_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_tenants_proto_goTypes = []any{
 	(*TenantCreateRequest)(nil),     // 0: pontoonpb.TenantCreateRequest
 	(*TenantLimits)(nil),            // 1: pontoonpb.TenantLimits
@@ -1275,43 +1368,47 @@ var file_tenants_proto_goTypes = []any{
 	(*TenantListResponse)(nil),      // 4: pontoonpb.TenantListResponse
 	(*TenantStatus)(nil),            // 5: pontoonpb.TenantStatus
 	(*TenantAdoption)(nil),          // 6: pontoonpb.TenantAdoption
-	(*TenantDeleteRequest)(nil),     // 7: pontoonpb.TenantDeleteRequest
-	(*TenantDeleteResponse)(nil),    // 8: pontoonpb.TenantDeleteResponse
-	(*TenantForgetRequest)(nil),     // 9: pontoonpb.TenantForgetRequest
-	(*TenantForgetResponse)(nil),    // 10: pontoonpb.TenantForgetResponse
-	(*TenantRaiseStartRequest)(nil), // 11: pontoonpb.TenantRaiseStartRequest
-	(*TenantChangeResponse)(nil),    // 12: pontoonpb.TenantChangeResponse
-	(*TenantAddCommand)(nil),        // 13: pontoonpb.TenantAddCommand
-	(*TenantForgetCommand)(nil),     // 14: pontoonpb.TenantForgetCommand
-	(*AuthTenant)(nil),              // 15: pontoonpb.AuthTenant
-	(*AuthRetired)(nil),             // 16: pontoonpb.AuthRetired
-	(*UserUsageRow)(nil),            // 17: pontoonpb.UserUsageRow
+	(*TenantIdentifyRequest)(nil),   // 7: pontoonpb.TenantIdentifyRequest
+	(*TenantIdentifyResponse)(nil),  // 8: pontoonpb.TenantIdentifyResponse
+	(*TenantDeleteRequest)(nil),     // 9: pontoonpb.TenantDeleteRequest
+	(*TenantDeleteResponse)(nil),    // 10: pontoonpb.TenantDeleteResponse
+	(*TenantForgetRequest)(nil),     // 11: pontoonpb.TenantForgetRequest
+	(*TenantForgetResponse)(nil),    // 12: pontoonpb.TenantForgetResponse
+	(*TenantRaiseStartRequest)(nil), // 13: pontoonpb.TenantRaiseStartRequest
+	(*TenantChangeResponse)(nil),    // 14: pontoonpb.TenantChangeResponse
+	(*TenantAddCommand)(nil),        // 15: pontoonpb.TenantAddCommand
+	(*TenantForgetCommand)(nil),     // 16: pontoonpb.TenantForgetCommand
+	(*AuthTenant)(nil),              // 17: pontoonpb.AuthTenant
+	(*AuthRetired)(nil),             // 18: pontoonpb.AuthRetired
+	(*UserUsageRow)(nil),            // 19: pontoonpb.UserUsageRow
 }
 var file_tenants_proto_depIdxs = []int32{
 	1,  // 0: pontoonpb.TenantCreateRequest.limits:type_name -> pontoonpb.TenantLimits
-	15, // 1: pontoonpb.TenantCreateResponse.tenant:type_name -> pontoonpb.AuthTenant
+	17, // 1: pontoonpb.TenantCreateResponse.tenant:type_name -> pontoonpb.AuthTenant
 	1,  // 2: pontoonpb.TenantCreateResponse.limits:type_name -> pontoonpb.TenantLimits
 	5,  // 3: pontoonpb.TenantListResponse.tenants:type_name -> pontoonpb.TenantStatus
-	16, // 4: pontoonpb.TenantListResponse.retired:type_name -> pontoonpb.AuthRetired
-	15, // 5: pontoonpb.TenantStatus.tenant:type_name -> pontoonpb.AuthTenant
+	18, // 4: pontoonpb.TenantListResponse.retired:type_name -> pontoonpb.AuthRetired
+	17, // 5: pontoonpb.TenantStatus.tenant:type_name -> pontoonpb.AuthTenant
 	1,  // 6: pontoonpb.TenantStatus.limits:type_name -> pontoonpb.TenantLimits
-	17, // 7: pontoonpb.TenantStatus.load:type_name -> pontoonpb.UserUsageRow
+	19, // 7: pontoonpb.TenantStatus.load:type_name -> pontoonpb.UserUsageRow
 	6,  // 8: pontoonpb.TenantStatus.adoptions:type_name -> pontoonpb.TenantAdoption
-	15, // 9: pontoonpb.TenantDeleteRequest.previewed:type_name -> pontoonpb.AuthTenant
-	15, // 10: pontoonpb.TenantDeleteResponse.tenant:type_name -> pontoonpb.AuthTenant
-	16, // 11: pontoonpb.TenantForgetCommand.retired:type_name -> pontoonpb.AuthRetired
+	17, // 9: pontoonpb.TenantDeleteRequest.previewed:type_name -> pontoonpb.AuthTenant
+	17, // 10: pontoonpb.TenantDeleteResponse.tenant:type_name -> pontoonpb.AuthTenant
+	18, // 11: pontoonpb.TenantForgetCommand.retired:type_name -> pontoonpb.AuthRetired
 	0,  // 12: pontoonpb.Tenants.TenantCreate:input_type -> pontoonpb.TenantCreateRequest
 	3,  // 13: pontoonpb.Tenants.TenantList:input_type -> pontoonpb.TenantListRequest
-	7,  // 14: pontoonpb.Tenants.TenantDelete:input_type -> pontoonpb.TenantDeleteRequest
-	9,  // 15: pontoonpb.Tenants.TenantForget:input_type -> pontoonpb.TenantForgetRequest
-	11, // 16: pontoonpb.Tenants.TenantRaiseStart:input_type -> pontoonpb.TenantRaiseStartRequest
-	2,  // 17: pontoonpb.Tenants.TenantCreate:output_type -> pontoonpb.TenantCreateResponse
-	4,  // 18: pontoonpb.Tenants.TenantList:output_type -> pontoonpb.TenantListResponse
-	8,  // 19: pontoonpb.Tenants.TenantDelete:output_type -> pontoonpb.TenantDeleteResponse
-	10, // 20: pontoonpb.Tenants.TenantForget:output_type -> pontoonpb.TenantForgetResponse
-	12, // 21: pontoonpb.Tenants.TenantRaiseStart:output_type -> pontoonpb.TenantChangeResponse
-	17, // [17:22] is the sub-list for method output_type
-	12, // [12:17] is the sub-list for method input_type
+	7,  // 14: pontoonpb.Tenants.TenantIdentify:input_type -> pontoonpb.TenantIdentifyRequest
+	9,  // 15: pontoonpb.Tenants.TenantDelete:input_type -> pontoonpb.TenantDeleteRequest
+	11, // 16: pontoonpb.Tenants.TenantForget:input_type -> pontoonpb.TenantForgetRequest
+	13, // 17: pontoonpb.Tenants.TenantRaiseStart:input_type -> pontoonpb.TenantRaiseStartRequest
+	2,  // 18: pontoonpb.Tenants.TenantCreate:output_type -> pontoonpb.TenantCreateResponse
+	4,  // 19: pontoonpb.Tenants.TenantList:output_type -> pontoonpb.TenantListResponse
+	8,  // 20: pontoonpb.Tenants.TenantIdentify:output_type -> pontoonpb.TenantIdentifyResponse
+	10, // 21: pontoonpb.Tenants.TenantDelete:output_type -> pontoonpb.TenantDeleteResponse
+	12, // 22: pontoonpb.Tenants.TenantForget:output_type -> pontoonpb.TenantForgetResponse
+	14, // 23: pontoonpb.Tenants.TenantRaiseStart:output_type -> pontoonpb.TenantChangeResponse
+	18, // [18:24] is the sub-list for method output_type
+	12, // [12:18] is the sub-list for method input_type
 	12, // [12:12] is the sub-list for extension type_name
 	12, // [12:12] is the sub-list for extension extendee
 	0,  // [0:12] is the sub-list for field type_name
@@ -1330,7 +1427,7 @@ func file_tenants_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tenants_proto_rawDesc), len(file_tenants_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

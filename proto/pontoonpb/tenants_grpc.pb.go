@@ -23,6 +23,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Tenants_TenantCreate_FullMethodName     = "/pontoonpb.Tenants/TenantCreate"
 	Tenants_TenantList_FullMethodName       = "/pontoonpb.Tenants/TenantList"
+	Tenants_TenantIdentify_FullMethodName   = "/pontoonpb.Tenants/TenantIdentify"
 	Tenants_TenantDelete_FullMethodName     = "/pontoonpb.Tenants/TenantDelete"
 	Tenants_TenantForget_FullMethodName     = "/pontoonpb.Tenants/TenantForget"
 	Tenants_TenantRaiseStart_FullMethodName = "/pontoonpb.Tenants/TenantRaiseStart"
@@ -32,12 +33,14 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Tenants manages tenants. It requires the root role. Every method can be repeated after a failure.
+// Tenants manages tenants. Its changes require the root role. Every method can be repeated after a failure.
 type TenantsClient interface {
 	// TenantCreate adds a tenant with its user, role and quotas, in one step.
 	TenantCreate(ctx context.Context, in *TenantCreateRequest, opts ...grpc.CallOption) (*TenantCreateResponse, error)
 	// TenantList returns all tenants, or one, optionally with their usage.
 	TenantList(ctx context.Context, in *TenantListRequest, opts ...grpc.CallOption) (*TenantListResponse, error)
+	// TenantIdentify tells a tenant from its successors, for a user that may read some of its keys. A standby calls it.
+	TenantIdentify(ctx context.Context, in *TenantIdentifyRequest, opts ...grpc.CallOption) (*TenantIdentifyResponse, error)
 	// TenantDelete deletes a tenant with its users, leases, keys, quotas, adoption records and role, and retires its names and prefix.
 	TenantDelete(ctx context.Context, in *TenantDeleteRequest, opts ...grpc.CallOption) (*TenantDeleteResponse, error)
 	// TenantForget frees a retired name or prefix for other customers, and deletes the prefix's placement rules.
@@ -68,6 +71,16 @@ func (c *tenantsClient) TenantList(ctx context.Context, in *TenantListRequest, o
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TenantListResponse)
 	err := c.cc.Invoke(ctx, Tenants_TenantList_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *tenantsClient) TenantIdentify(ctx context.Context, in *TenantIdentifyRequest, opts ...grpc.CallOption) (*TenantIdentifyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TenantIdentifyResponse)
+	err := c.cc.Invoke(ctx, Tenants_TenantIdentify_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -108,12 +121,14 @@ func (c *tenantsClient) TenantRaiseStart(ctx context.Context, in *TenantRaiseSta
 // All implementations must embed UnimplementedTenantsServer
 // for forward compatibility.
 //
-// Tenants manages tenants. It requires the root role. Every method can be repeated after a failure.
+// Tenants manages tenants. Its changes require the root role. Every method can be repeated after a failure.
 type TenantsServer interface {
 	// TenantCreate adds a tenant with its user, role and quotas, in one step.
 	TenantCreate(context.Context, *TenantCreateRequest) (*TenantCreateResponse, error)
 	// TenantList returns all tenants, or one, optionally with their usage.
 	TenantList(context.Context, *TenantListRequest) (*TenantListResponse, error)
+	// TenantIdentify tells a tenant from its successors, for a user that may read some of its keys. A standby calls it.
+	TenantIdentify(context.Context, *TenantIdentifyRequest) (*TenantIdentifyResponse, error)
 	// TenantDelete deletes a tenant with its users, leases, keys, quotas, adoption records and role, and retires its names and prefix.
 	TenantDelete(context.Context, *TenantDeleteRequest) (*TenantDeleteResponse, error)
 	// TenantForget frees a retired name or prefix for other customers, and deletes the prefix's placement rules.
@@ -135,6 +150,9 @@ func (UnimplementedTenantsServer) TenantCreate(context.Context, *TenantCreateReq
 }
 func (UnimplementedTenantsServer) TenantList(context.Context, *TenantListRequest) (*TenantListResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TenantList not implemented")
+}
+func (UnimplementedTenantsServer) TenantIdentify(context.Context, *TenantIdentifyRequest) (*TenantIdentifyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method TenantIdentify not implemented")
 }
 func (UnimplementedTenantsServer) TenantDelete(context.Context, *TenantDeleteRequest) (*TenantDeleteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TenantDelete not implemented")
@@ -198,6 +216,24 @@ func _Tenants_TenantList_Handler(srv interface{}, ctx context.Context, dec func(
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(TenantsServer).TenantList(ctx, req.(*TenantListRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Tenants_TenantIdentify_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TenantIdentifyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TenantsServer).TenantIdentify(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Tenants_TenantIdentify_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TenantsServer).TenantIdentify(ctx, req.(*TenantIdentifyRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -270,6 +306,10 @@ var Tenants_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TenantList",
 			Handler:    _Tenants_TenantList_Handler,
+		},
+		{
+			MethodName: "TenantIdentify",
+			Handler:    _Tenants_TenantIdentify_Handler,
 		},
 		{
 			MethodName: "TenantDelete",
