@@ -51,7 +51,7 @@ func TestImportReport(t *testing.T) {
 	r.does(0, "backup", "schedule", location, "--every=1h")
 	r.does(0, "backup", "create", location)
 	r.says(`(?s)full.*config`, 0, "backup", "list", location)
-	r.says(`(?is)current at .*rebalancing settings \{"movesPerNode":7\}, 1 quota, 1 placement rule.*Not imported:.*backup schedule`, 0,
+	r.says(`(?is)current at .*rebalancing settings \{"movesPerNode":7\}, 1 quota, 1 placement rule.*backup schedule .* is stopped`, 0,
 		"import", location, "--node-labels=role=main", "--data-dir", filepath.Join(tmp, "a"))
 	r.says(`Not imported:\n  quotas`, 0,
 		"import", location, "--without-settings", "--data-dir", filepath.Join(tmp, "b"))

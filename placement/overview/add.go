@@ -11,6 +11,7 @@ import (
 const (
 	KindBackupFailed  = "backup-failed"
 	KindBackupOverdue = "backup-overdue"
+	KindBackupStopped = "backup-stopped" // a warning
 )
 
 // KindSplit is the kind of a node's own finding that the cluster has split in two. It ranks above all others.

@@ -53,7 +53,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	}
 	out.Rates = s.rates()
 	out.Verdict = v.verdict(out)
-	addWarnings(out, v.findings.warnings)
+	AddWarnings(out, v.findings.warnings)
 	out.Fills, out.Speed = s.fills(out), speed(out.Rates)
 	if s.Leader != 0 && s.Listening {
 		out.Errors = append(out.Errors,

@@ -70,7 +70,7 @@ func AddReported(out *pontoonpb.OverviewResponse, self ids.NodeID, found []*pont
 	}
 	r.add(uint64(self), found, name)
 	Add(out, r.problems...)
-	addWarnings(out, r.warnings)
+	AddWarnings(out, r.warnings)
 	applyOutageRemedy(out.Problems)
 	for _, n := range out.Nodes {
 		if n.GetStanding().GetNode().GetId() == uint64(self) {
@@ -81,8 +81,8 @@ func AddReported(out *pontoonpb.OverviewResponse, self ids.NodeID, found []*pont
 
 const allWell = "All is well."
 
-// addWarnings appends warnings to an overview, and corrects its verdict.
-func addWarnings(out *pontoonpb.OverviewResponse, warnings []*pontoonpb.Problem) {
+// AddWarnings appends warnings to an overview, and corrects its verdict.
+func AddWarnings(out *pontoonpb.OverviewResponse, warnings []*pontoonpb.Problem) {
 	if out.Warnings = append(out.Warnings, warnings...); out.Verdict == allWell && len(out.Warnings) > 0 {
 		out.Verdict = "No problems, but " + humanize.GroupedCount(len(out.Warnings), "warning") + "."
 	}

@@ -1,14 +1,29 @@
 package setting
 
-import "github.com/pontoon-kv/pontoon/placement/rule"
+import (
+	"strings"
 
-// Portable returns the settings that snapshot files carry: quotas and placement rules. They describe the data and its
-// tenants, so they apply in whichever cluster restores the file.
+	"github.com/pontoon-kv/pontoon/placement/rule"
+)
+
+// The prefixes under which package job keeps backup schedules. Each is followed by a location.
+const (
+	schedulePrefix        = "backup/schedule/"
+	stoppedSchedulePrefix = "backup/stopped/"
+)
+
+// Portable returns the settings that snapshot files carry. Quotas and placement rules describe the data and its tenants, so they
+// apply in whichever cluster restores the file. Backup schedules become stopped ones, because their locations belong to this cluster.
 func Portable(all map[string][]byte) map[string][]byte {
 	portable := map[string][]byte{}
 	for name, value := range all {
-		if len(value) > 0 && (isQuota(name, value) || rule.IsSetting(name)) {
+		if len(value) > 0 && (isQuota(name, value) || rule.IsSetting(name) || strings.HasPrefix(name, stoppedSchedulePrefix)) {
 			portable[name] = value
+		}
+	}
+	for name, value := range all {
+		if location, ok := strings.CutPrefix(name, schedulePrefix); ok && len(value) > 0 {
+			portable[stoppedSchedulePrefix+location] = value
 		}
 	}
 	return portable

@@ -356,7 +356,8 @@ func (w backupWitness) Disks(ctx context.Context) (disks []uint64, err error) {
 func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, error) {
 	all, err := a.n.client.CurrentSettings(ctx)
 	maps.DeleteFunc(all, func(name string, value []byte) bool {
-		stateOfBackups := strings.HasPrefix(name, backupSettings) && !strings.HasPrefix(name, "backup/schedule/")
+		isSchedule := strings.HasPrefix(name, "backup/schedule/") || strings.HasPrefix(name, "backup/stopped/")
+		stateOfBackups := strings.HasPrefix(name, backupSettings) && !isSchedule
 		return len(value) == 0 || describesNodes(name) || stateOfBackups || name == overview.PausedSetting
 	})
 	return all, err

@@ -199,8 +199,22 @@ func (s placementAdmin) addSettings(ctx context.Context, out *pontoonpb.Overview
 	overview.Add(out, settingcheck.Problems(settings)...)
 	targets, now := job.Targets(settings), s.n.wall.Now()
 	overview.Add(out, backupProblems(targets, now)...)
-	out.Warnings = append(out.Warnings, misdatedBackups(targets, now)...)
+	overview.AddWarnings(out, slices.Concat(misdatedBackups(targets, now), stoppedSchedules(settings)))
 	out.Backups = backupOverview(targets, now)
+}
+
+// stoppedSchedules warns of the schedules that a restore has stopped. They are not problems, because a restore waits for a healthy
+// status before it schedules backups.
+func stoppedSchedules(settings map[string][]byte) (out []*pontoonpb.Problem) {
+	for _, t := range job.Stopped(settings) {
+		out = append(out, &pontoonpb.Problem{
+			Kind: overview.KindBackupStopped,
+			Text: fmt.Sprintf("a restore has stopped the backups to %s, which belongs to the original cluster", t.Location),
+			Remedy: "schedule backups to a new location with pontoon backup schedule, " +
+				"or remove this schedule with pontoon backup schedule --off",
+		})
+	}
+	return out
 }
 
 // backupOverview lists the scheduled locations, then the most recent successful backup to any other location.

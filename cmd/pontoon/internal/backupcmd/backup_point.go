@@ -56,7 +56,7 @@ func gapsText(g *archive.Gaps) string {
 const AllSettings = "quotas, placement rules, rebalancing settings and backup schedules"
 
 // SettingsNotInFiles names those of AllSettings that a snapshot file lacks.
-const SettingsNotInFiles = "rebalancing settings and backup schedules"
+const SettingsNotInFiles = "rebalancing settings"
 
 // UsersFromHelp describes --users-from.
 const UsersFromHelp = "which backup's users and roles to restore if they differ before and after the restore point"

@@ -44,6 +44,9 @@ defaults apply to new schedules. With no arguments, list the schedules and their
 
 The cluster retains the history that the next backup needs, even across compactions.
 
+A restored cluster has the schedules of the original, but they are stopped. A new schedule replaces the stopped one. If
+several are stopped, it replaces that of the same --name; remove the others with --off.
+
 Backups fail if their directory has lost the earlier ones, and after --force-new-cluster, because the original
 cluster may still use the location. They resume after pontoon backup create --accept-loss.`,
 		Example: `  pontoon backup schedule s3://backups/prod --every 5m --full 7d --keep 30d
@@ -92,17 +95,22 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	return o.change(cmd, func(ctx context.Context, a *cli.Conn) error {
-		all, err := getTargets(ctx, a, cli.ToChange)
+		settings, err := a.AllSettingValues(ctx, cli.ToChange)
 		if err != nil {
 			return err
 		}
+		all, stopped := job.Targets(settings), job.Stopped(settings)
+		aliases := job.Aliases(all, location)
+		isScheduled := len(job.Scheduled(aliases)) > 0
 		if o.off {
 			if len(edits) > 0 {
 				fmt.Fprintf(cmd.ErrOrStderr(), "warning: --off ignores --%s\n", strings.Join(edits, ", --"))
 			}
+			if here := job.Aliases(stopped, location); len(here) > 0 && !isScheduled {
+				return o.removeStopped(ctx, cmd.OutOrStdout(), a, here)
+			}
 			return o.unschedule(ctx, cmd.OutOrStdout(), a, all, location)
 		}
-		aliases := job.Aliases(all, location)
 		s, err := o.edited(cmd.Flags(), aliases)
 		if err != nil {
 			return err
@@ -118,6 +126,11 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 			return err
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "Backups to %s: %s.\n", location, ScheduleText(s))
+		if !isScheduled {
+			if err := o.removeStopped(ctx, cmd.OutOrStdout(), a, replacedBy(stopped, location, s.Name)); err != nil {
+				return err
+			}
+		}
 		if o.named.Name == "" {
 			return nil
 		}
@@ -286,6 +299,31 @@ func (o *scheduleOptions) unscheduleNamed(ctx context.Context, out io.Writer, a 
 	return nil
 }
 
+// replacedBy returns the stopped schedules that a new one replaces: the only one, or those with its location or name.
+func replacedBy(stopped []*job.Target, location, name string) []*job.Target {
+	if len(stopped) == 1 {
+		return stopped
+	}
+	return slices.DeleteFunc(slices.Clone(stopped), func(t *job.Target) bool {
+		sameName := name != "" && t.Schedule.Name == name
+		return !sameName && store.Identity(t.Location) != store.Identity(location)
+	})
+}
+
+func (o *scheduleOptions) removeStopped(ctx context.Context, out io.Writer, a *cli.Conn, stopped []*job.Target) error {
+	format := "Removed the stopped schedule for %s (%s).\n"
+	if o.dryRun {
+		format = "The stopped schedule for %s (%s) will be removed.\n"
+	}
+	for _, t := range stopped {
+		if err := a.PutSetting(ctx, job.RemoveStopped(t.Location), o.dryRun); err != nil {
+			return err
+		}
+		fmt.Fprintf(out, format, t.Location, ScheduleText(t.Schedule))
+	}
+	return nil
+}
+
 // ScheduleText describes a backup schedule.
 func ScheduleText(s *job.Schedule) string {
 	text := fmt.Sprintf("every %v, full backup every %v", cli.DaysValue{To: &s.Every}, cli.DaysValue{To: &s.Full})
@@ -301,6 +339,7 @@ func ScheduleText(s *job.Schedule) string {
 // scheduleTable is the output of backup schedule without arguments.
 type scheduleTable struct {
 	Schedules []scheduleView `json:"schedules"`
+	Stopped   []scheduleView `json:"stopped,omitempty"` // by a restore
 }
 
 type scheduleView struct {
@@ -316,9 +355,12 @@ type scheduleView struct {
 }
 
 func showSchedules(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-	all, err := getTargets(ctx, a, cli.ToShow)
+	settings, err := a.AllSettingValues(ctx, cli.ToShow)
 	out := &scheduleTable{Schedules: []scheduleView{}}
-	for _, t := range job.Scheduled(all) {
+	for _, t := range job.Stopped(settings) {
+		out.Stopped = append(out.Stopped, scheduleView{Place: t.Location, ID: t.ID(), Schedule: *t.Schedule})
+	}
+	for _, t := range job.Scheduled(job.Targets(settings)) {
 		out.Schedules = append(out.Schedules, scheduleView{
 			Place: t.Location, ID: t.ID(), Schedule: *t.Schedule, Last: t.Status.Last, Error: t.Status.Error,
 			PruneError: t.Status.PruneError, Running: t.Status.Running, Overdue: t.Overdue(time.Now()),
@@ -346,6 +388,9 @@ func (l *scheduleTable) Print(w io.Writer, wide bool) error {
 			state = "pending"
 		}
 		t.Row(s.Place, ScheduleText(&s.Schedule), last, state, s.Last.Revision, s.ID)
+	}
+	for _, s := range l.Stopped {
+		t.Row(s.Place, ScheduleText(&s.Schedule), "-", "stopped", "-", s.ID)
 	}
 	return t.End()
 }

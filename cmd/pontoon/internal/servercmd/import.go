@@ -76,7 +76,7 @@ the data directory of a stopped member. Revisions, versions, leases, users and r
 
 FILE can also be a backup location (see pontoon backup). The new cluster then starts above every revision that
 clients have seen, so that they detect the restore. Quotas, placement rules and rebalancing settings are
-restored; backup schedules are listed but not restored.
+restored. Backup schedules are restored as stopped, until you schedule a new location.
 
 Run this command for every node of the new cluster, with the same FILE and --initial-cluster. Then start the
 nodes with the same flags.`,

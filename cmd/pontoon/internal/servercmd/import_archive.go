@@ -163,6 +163,7 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	}
 	lines = append(lines, ruleWarnings(settings, max(len(server.cfg.InitialCluster), 1))...)
 	lines = append(lines, sizeWarning(settings)...)
+	lines = append(lines, scheduleWarnings(settings)...)
 	if len(server.cfg.InitialCluster) > 1 && o.past.revision == 0 && o.offline {
 		// The last backup, and a relative time, may be another point by the time of the next import.
 		lines = append(lines, "To restore the same point on the other nodes, use --at "+

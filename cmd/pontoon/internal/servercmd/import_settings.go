@@ -43,10 +43,8 @@ func (s *pastSource) restoreSettings(
 		} else if value := s.balanceOf(name, all[name], replicas); value != nil {
 			restored[name] = value
 			s.restored = append(s.restored, "rebalancing settings "+string(value))
-		} else if t := job.Targets(one); len(t) == 1 && t[0].Schedule != nil {
-			// The new cluster has another history, so it must not write to the same location.
-			s.omit("the backup schedule for %s (%s): schedule backups to a new location",
-				t[0].Location, backupcmd.ScheduleText(t[0].Schedule))
+		} else if portable := setting.Portable(one); len(job.Stopped(portable)) > 0 {
+			maps.Copy(restored, portable)
 		} else if strings.HasPrefix(name, gate.FenceSetting) && gate.CheckSetting(name, all[name]) == nil {
 			restored[name] = all[name]
 			s.restored = append(s.restored, name+", which closes keys that have moved to another cluster")
@@ -71,7 +69,16 @@ func fileSettingsLines(settings map[string][]byte, o *serverOptions) []string {
 	quotas := humanize.Count(quota.Count(settings), "quota")
 	rules := humanize.Count(len(rule.FromSettings(settings).All()), "placement rule")
 	warnings := ruleWarnings(settings, max(len(o.cfg.InitialCluster), 1))
-	return append([]string{"Restored settings: " + quotas + ", " + rules}, warnings...)
+	return slices.Concat([]string{"Restored settings: " + quotas + ", " + rules}, warnings, scheduleWarnings(settings))
+}
+
+// scheduleWarnings names the backup schedules that the new cluster gets as stopped ones.
+func scheduleWarnings(settings map[string][]byte) (lines []string) {
+	for _, t := range job.Stopped(settings) {
+		lines = append(lines, fmt.Sprintf("Warning: the backup schedule for %s (%s) is stopped, because that location belongs to the "+
+			"original cluster. Schedule a new one with pontoon backup schedule.", t.Location, backupcmd.ScheduleText(t.Schedule)))
+	}
+	return lines
 }
 
 // ruleWarnings names the restored rules that a new cluster of some nodes cannot meet, or may not: an import does not

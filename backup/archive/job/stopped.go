@@ -1,0 +1,36 @@
+package job
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// A restored cluster has another history than the original, so it cannot continue in the original's locations. It gets their
+// schedules as stopped ones (see setting.Portable), which make no backups. They remind the operator that backups have ended.
+
+// stoppedPrefix is followed by a location. It differs from schedulePrefix, so that earlier releases do not run the schedule.
+const stoppedPrefix = "backup/stopped/"
+
+// Stopped returns the stopped schedules in the settings, in the order of locations.
+func Stopped(settings map[string][]byte) (out []*Target) {
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		location, ok := strings.CutPrefix(name, stoppedPrefix)
+		if !ok {
+			continue
+		}
+		t := &Target{Location: location}
+		t.read(schedulePrefix, settings[name])
+		if t.Schedule != nil {
+			out = append(out, t)
+		}
+	}
+	return out
+}
+
+// RemoveStopped returns the setting that removes a stopped schedule.
+func RemoveStopped(location string) *pontoonpb.SettingRecord {
+	return &pontoonpb.SettingRecord{Name: stoppedPrefix + location}
+}
