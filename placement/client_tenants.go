@@ -66,5 +66,5 @@ func (c tenantCalls) RaiseFloor(ctx context.Context, row *pontoonpb.TenantFloor)
 }
 
 func (c tenantCalls) Identifies(ctx context.Context) error {
-	return c.RequireFeatures(ctx, catalog.FeatureClosedTenants)
+	return c.RequireFeatures(ctx, catalog.FeatureTenantIdentity)
 }

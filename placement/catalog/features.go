@@ -42,6 +42,7 @@ const (
 	FeatureSealedManifests = "sealed-manifests"
 	FeatureEndedLeases     = "ended-leases"
 	FeatureClosedTenants   = "closed-tenants"
+	FeatureTenantIdentity  = "tenant-identity"
 )
 
 type feature struct {
@@ -72,6 +73,8 @@ var gated = []feature{
 	{FeatureEndedLeases, "the TTLs of revoked leases in backups"},
 	// A replica of 0.9.0 rejects the reservation of a prefix, and so would differ from the others.
 	{FeatureClosedTenants, "checking a new tenant's prefix against writes in flight"},
+	// A node of 0.9.0 cannot confirm the tenant, which would stop a standby that relies on that.
+	{FeatureTenantIdentity, "standbys that notice the deletion of their tenant without the root role"},
 }
 
 // features has all features of this release.
