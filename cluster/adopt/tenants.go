@@ -95,7 +95,8 @@ func (s *session) send(ctx context.Context, txn *pb.TxnRequest) (*pb.TxnResponse
 	return resp, s.withTenantRemedy(err)
 }
 
-// identifyPause spares a source that identifies no tenant a request with every write. It may yet do so after an upgrade.
+// identifyPause spares a source that identifies no tenant a request with every write. It may yet do so after an upgrade,
+// or once the prefix has a tenant.
 const identifyPause = time.Minute
 
 // bindSource sets SourceCreated if it is unknown, and reports whether the source still has that tenant. An adoption that is wider
@@ -110,6 +111,7 @@ func (s *Spec) bindSource(ctx context.Context, src *store) (same bool, _ error) 
 		s.SourceCreated = cmp.Or(s.SourceCreated, &created)
 		return *s.SourceCreated == created, nil
 	case codes.NotFound:
+		src.identifyAfter = time.Now().Add(identifyPause)
 		return !bound, nil
 	case codes.Unimplemented, codes.FailedPrecondition, codes.PermissionDenied: // it has no records, or hides them
 		if bound {

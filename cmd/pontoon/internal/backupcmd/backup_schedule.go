@@ -126,10 +126,9 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 			return err
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "Backups to %s: %s.\n", location, ScheduleText(s))
-		if !isScheduled {
-			if err := o.removeStopped(ctx, cmd.OutOrStdout(), a, replacedBy(stopped, location, s.Name)); err != nil {
-				return err
-			}
+		replaced := replacedBy(stopped, location, s.Name, !isScheduled)
+		if err := o.removeStopped(ctx, cmd.OutOrStdout(), a, replaced); err != nil {
+			return err
 		}
 		if o.named.Name == "" {
 			return nil
@@ -299,9 +298,9 @@ func (o *scheduleOptions) unscheduleNamed(ctx context.Context, out io.Writer, a 
 	return nil
 }
 
-// replacedBy returns the stopped schedules that a new one replaces: the only one, or those with its location or name.
-func replacedBy(stopped []*job.Target, location, name string) []*job.Target {
-	if len(stopped) == 1 {
+// replacedBy returns the stopped schedules that a schedule replaces: those with its location or name or, if it is new, the only one.
+func replacedBy(stopped []*job.Target, location, name string, isNew bool) []*job.Target {
+	if isNew && len(stopped) == 1 {
 		return stopped
 	}
 	return slices.DeleteFunc(slices.Clone(stopped), func(t *job.Target) bool {

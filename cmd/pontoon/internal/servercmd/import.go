@@ -212,7 +212,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 		from = etcd
 		text = strings.Join(append([]string{etcd.text}, fileSettingsLines(etcd.header.Settings, o)...), "\n")
 		if len(etcd.header.Settings) < len(etcd.content.Settings) {
-			omitted = append(omitted, "quotas and placement rules (--without-settings)")
+			omitted = append(omitted, "quotas, placement rules and backup schedules (--without-settings)")
 		}
 	}
 	end()
