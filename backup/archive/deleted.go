@@ -9,7 +9,12 @@ import (
 )
 
 // A full backup is compacted to the last deletion of a tenant, so that pruning eventually removes the tenant's values. An
-// increment keeps all its points in time. It only records the deletion, and a restore of a later point is compacted to it.
+// increment keeps all its points in time. It only records the last deletion, and a restore of a later point is compacted to it.
+// A restore of an earlier point in that increment has no history, because other deletions may precede the point.
+
+// catchUpsMax is how often a full backup is put off for tenants that were deleted during the increment before it. After that,
+// it treats them as if they were deleted while it ran. So frequent deletions neither starve it, nor cost points in time.
+const catchUpsMax = 3
 
 // lastDeletion returns the revision of the last deletion of a tenant, or 0. Backups that begin later are at or above it.
 func lastDeletion(ctx context.Context, o *Options) (ids.Revision, error) {
@@ -25,8 +30,8 @@ func lastDeletion(ctx context.Context, o *Options) (ids.Revision, error) {
 	return min(deleted, current), err // root can store any value
 }
 
-// needsIncrement reports whether a full backup would lose points in time that a schedule holds: those between the last
-// backup and the deletion of a tenant.
+// needsIncrement reports whether a full backup would lose points in time of a schedule: those between the last backup and
+// the deletion of a tenant. They need no hold, unless the cluster compacts.
 func (o *Options) needsIncrement(last *Manifest) bool {
-	return o.HoldFor > 0 && last.Revision < o.tenantDeleted
+	return o.HasSchedule && last.Revision < o.tenantDeleted
 }

@@ -20,6 +20,7 @@ func (c *cluster) deleteTenant() ids.Revision {
 func (c *cluster) scheduledOptions() Options {
 	o := c.options()
 	o.Scheduled, o.Hold, o.HoldFor = true, 1, time.Hour
+	o.HasSchedule = true
 	return o
 }
 
@@ -62,7 +63,7 @@ func TestScheduleKeepsPointsBeforeDeletion(t *testing.T) {
 		c, a := inMemory()
 		c.write(3)
 		o := c.scheduledOptions()
-		save(t, a, o)
+		first := save(t, a, o)
 		c.write(3)
 		deleted := c.deleteTenant()
 		c.write(3)
@@ -70,8 +71,11 @@ func TestScheduleKeepsPointsBeforeDeletion(t *testing.T) {
 		if m := save(t, a, o); full {
 			wantFullFrom(t, m, deleted)
 		}
-		for at := ids.Revision(2); at < deleted; at++ {
+		for at := ids.Revision(2); at <= first.Revision; at++ {
 			c.wantFloor(t, at, 1)
+		}
+		for at := first.Revision + 1; at < deleted; at++ {
+			c.wantFloor(t, at, at)
 		}
 		for at := deleted; at <= c.at; at++ {
 			c.wantFloor(t, at, deleted)
@@ -99,11 +103,10 @@ func TestDeletionDuringInterruptedBackup(t *testing.T) {
 	c.write(3)
 	failAfterPieces(t, a, o)
 	c.write(3)
-	earlier := deleted
 	deleted = c.deleteTenant()
 	o.Full = true
 	wantFullFrom(t, save(t, a, o), deleted)
-	c.wantFloor(t, deleted-1, earlier)
+	c.wantFloor(t, deleted-1, deleted-1)
 }
 
 func TestDeletionInTheFuture(t *testing.T) {
@@ -114,4 +117,44 @@ func TestDeletionInTheFuture(t *testing.T) {
 	c.settings[tenancy.DeletionSetting] = tenancy.FormatDeletion(c.at + 100)
 	o.Full = true
 	wantFullFrom(t, save(t, a, o), c.at)
+}
+
+// TestDeletionsDuringIncrements deletes a tenant during each of the first increments that precede a full backup.
+func TestDeletionsDuringIncrements(t *testing.T) {
+	for _, deletions := range []int{1, catchUpsMax, 100} {
+		c, a := inMemory()
+		c.write(3)
+		o := c.scheduledOptions()
+		save(t, a, o)
+		deleted := []ids.Revision{c.deleteTenant()}
+		o.Settings = func(context.Context) (map[string][]byte, error) {
+			if len(deleted) <= deletions {
+				c.write(3)
+				deleted = append(deleted, c.deleteTenant())
+			}
+			return nil, nil
+		}
+		o.Full = true
+		m := save(t, a, o)
+		floor := deleted[min(deletions, catchUpsMax)]
+		wantFullFrom(t, m, floor)
+		for at := deleted[0]; at <= m.Revision; at++ {
+			if _, err := a.Point(t.Context(), ids.UserSpace, at); err != nil {
+				t.Errorf("with %d deletions, revision %d is lost: %v", deletions, at, err)
+			}
+		}
+	}
+}
+
+func TestPointBetweenTwoDeletions(t *testing.T) {
+	c, a := inMemory()
+	c.write(3)
+	o := c.scheduledOptions()
+	save(t, a, o)
+	c.deleteTenant()
+	c.write(3)
+	between := c.at
+	c.deleteTenant()
+	save(t, a, o)
+	c.wantFloor(t, between, between)
 }

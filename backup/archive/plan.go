@@ -198,9 +198,7 @@ func (a *Archive) point(
 			p.suspect = !a.markedRestorable(ctx, m.ref())
 		}
 		p.addLeases(m)
-		if m.TenantDeleted <= at {
-			p.Floor = max(p.Floor, m.TenantDeleted)
-		}
+		p.Floor = max(p.Floor, min(m.TenantDeleted, at)) // see deleted.go
 		var l layer
 		l, open = m.cover(open)
 		for _, part := range l {

@@ -34,6 +34,8 @@ type Options struct {
 	// Scheduled permits finishing an interrupted backup whose revision is older than the call. The caller
 	// must then go by Manifest.Time to decide when the next backup is due.
 	Scheduled bool
+	// HasSchedule says that the location has a schedule, even if this backup was requested.
+	HasSchedule bool
 	// Leases returns the leases with their granted times to live.
 	Leases func(ctx context.Context) ([]Lease, error)
 	// LeasesIn is Leases for the records in a part of ids.LeaseSpan. With it, an incomplete backup lists the
@@ -59,7 +61,7 @@ type Options struct {
 	Progress func(Progress)
 	Logger   *zap.Logger
 
-	tenantDeleted ids.Revision // set by prepare
+	tenantDeleted ids.Revision // set by prepare, and updated by Run
 }
 
 // ErrPlaintext is the error of Run for an unencrypted backup to an encrypted location.
@@ -114,7 +116,7 @@ type run struct {
 //
 // The backup is an increment only if the last one is proven to be of the cluster's history, has the same
 // recipients, and passes a check of its chain. Otherwise it is full. So is the first scheduled backup on a chain
-// whose order is unchecked. An increment precedes a requested full backup that would lose held points in time; see deleted.go.
+// whose order is unchecked. An increment precedes a requested full backup that would lose a schedule's points in time; see deleted.go.
 //
 // After an error, a call on any node resumes where this one was, within a few minutes.
 func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
@@ -123,11 +125,16 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	if err := o.prepare(ctx); err != nil {
 		return nil, err
 	}
-	// There are at most two increments: an interrupted one, and one that reaches the deletion.
-	for {
+	// Once the deletion stays the same, at most two increments follow: an interrupted one, and one that reaches it.
+	for increments := 0; ; increments++ {
 		m, err := a.runOnce(ctx, &o)
 		if err != nil || !o.Full || m.Base == 0 {
 			return m, err
+		}
+		if increments < catchUpsMax {
+			if o.tenantDeleted, err = lastDeletion(ctx, &o); err != nil {
+				return nil, err
+			}
 		}
 	}
 }

@@ -101,6 +101,7 @@ func (a *attempt) options(now time.Time) archive.Options {
 	o.Progress = func(p archive.Progress) { a.progress.Store(&p) }
 	o.Supersede = a.acceptsLoss()
 	if s := t.Schedule; s != nil {
+		o.HasSchedule = true
 		o.Recipients, o.Full = s.Recipients, walltime.Elapsed(t.Status.LastFull, now, s.Full)
 		// An unencrypted schedule that works is not stopped by a single encrypted backup in between.
 		o.AllowPlaintext = s.Plaintext || len(s.Recipients) == 0 && t.Status.Last.Time.After(s.Since)
