@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -155,9 +156,11 @@ func (m *Manifest) Changed() (n int) {
 // check verifies that the pieces cover all keys without overlap, and that each either continues from the base backup or
 // has the whole history. Only its checksum protects a locked manifest.
 func (m *Manifest) check() error {
-	if m.Format > sealedFormat || m.Format == incompleteFormat && m.Gaps == nil {
-		return fmt.Errorf("unsupported format %d: this release reads formats up to %d; use a newer release",
-			m.Format, sealedFormat)
+	if m.Format > sealedFormat {
+		return newerFormatError(m.Format)
+	}
+	if m.Format == incompleteFormat && m.Gaps == nil {
+		return errors.New("the manifest of an incomplete backup does not say what is missing")
 	}
 	if m.locked() {
 		return nil
@@ -183,6 +186,13 @@ func (m *Manifest) check() error {
 		return fmt.Errorf("no piece covers the keys from %s onward", ids.KeyString(end))
 	}
 	return nil
+}
+
+// newerFormatError is the format of a manifest that a later release has written.
+type newerFormatError int
+
+func (e newerFormatError) Error() string {
+	return fmt.Sprintf("unsupported format %d: this release reads formats up to %d; use a newer release", int(e), sealedFormat)
 }
 
 // compact merges adjacent pieces that have no versions.
@@ -275,7 +285,10 @@ func (a *Archive) Manifest(ctx context.Context, r Ref) (*Manifest, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err = m.unsealAsRecipient(a.identities); err == nil {
+	if m.Format <= sealedFormat { // a newer format may be sealed in another way
+		err = m.unsealAsRecipient(a.identities)
+	}
+	if err == nil {
 		err = m.check()
 	}
 	if err == nil && !checksummed {

@@ -3,9 +3,11 @@ package archive
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"path"
 	"slices"
+	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -44,7 +46,8 @@ func (a *Archive) scrub(ctx context.Context, refs []Ref, top Ref, limit scrubLim
 	if err != nil {
 		return nil, err
 	}
-	if i := slices.IndexFunc(chain, func(r Ref) bool { return hasRef(marked, r) }); i >= 0 {
+	isMarked := func(r Ref) bool { return hasRef(marked, r) && !a.readMark(ctx, r).mistaken() }
+	if i := slices.IndexFunc(chain, isMarked); i >= 0 {
 		return nil, &DamagedError{Object: chain[i].name(manifestsDir), Cause: errMarked}
 	}
 	owners := map[string]Ref{} // the oldest backup that names a file
@@ -140,6 +143,19 @@ type mark struct {
 	Restorable bool `json:"restorable,omitempty"`
 }
 
+// mistaken reports whether a release up to 0.9.0 has taken a sealed manifest for a corrupt one. Such a mark is ignored.
+func (m mark) mistaken() bool {
+	return strings.Contains(m.Problem, fmt.Sprintf(": unsupported format %d: ", sealedFormat))
+}
+
+// readMark returns the mark of a backup. One that cannot be read is the zero value, which means corrupt.
+func (a *Archive) readMark(ctx context.Context, r Ref) (m mark) {
+	if err := a.getJSON(ctx, r.name(corruptDir), &m); err != nil {
+		return mark{}
+	}
+	return m
+}
+
 // setMark marks a backup. A read-only location cannot record that, which is no reason to fail.
 func (a *Archive) setMark(ctx context.Context, r Ref, m mark) {
 	_ = a.putJSON(ctx, r.name(corruptDir), m)
@@ -163,8 +179,8 @@ func (a *Archive) Corrupt(ctx context.Context) ([]Ref, error) {
 	return slices.DeleteFunc(marked, func(r Ref) bool { return a.markedRestorable(ctx, r) }), ctx.Err()
 }
 
-// markedRestorable reports whether the mark of a backup can be read, and says that it only repeats versions.
+// markedRestorable reports whether the mark of a backup can be read, and is mistaken or only for repeated versions.
 func (a *Archive) markedRestorable(ctx context.Context, r Ref) bool {
-	var m mark
-	return a.getJSON(ctx, r.name(corruptDir), &m) == nil && m.Restorable
+	m := a.readMark(ctx, r)
+	return m.Restorable || m.mistaken()
 }

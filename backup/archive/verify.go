@@ -125,11 +125,15 @@ func (v *verifier) checkBackup(ctx context.Context, r Ref) error {
 	if errors.Is(err, store.ErrNotFound) {
 		return nil // pruned meanwhile
 	}
-	if isDamaged(err) {
+	_, isNewer := errors.AsType[newerFormatError](err) // the release that wrote it would believe a mark
+	if isDamaged(err) && !isNewer {
 		v.a.markCorrupt(ctx, r, err) // the next backup reads only a sample of the manifests
 	}
 	if err != nil {
 		return v.count(err)
+	}
+	if hasRef(v.marked, r) && v.a.readMark(ctx, r).mistaken() {
+		_ = v.a.store.Delete(ctx, r.name(corruptDir)) // or each backup would have to read it
 	}
 	if v.cluster != "" && m.Cluster != v.cluster {
 		v.problem(&DamagedError{Object: r.name(manifestsDir),
