@@ -14,7 +14,8 @@ import (
 )
 
 // Leases have no history, so a backup would miss one that was granted and revoked since the previous backup. Each range
-// therefore keeps the TTLs and owners of the leases that have ended last.
+// therefore keeps the TTLs and owners of the leases that have ended last. It skips those that it knows to have had no keys,
+// because no restore needs them.
 
 // endedMax is how many ended leases a range keeps of each class.
 var endedMax = threshold.New("leasestate.endedMax", 4096, 2)

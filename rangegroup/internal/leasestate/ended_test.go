@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/storage"
+	"google.golang.org/protobuf/proto"
 )
 
 // storedTable is a table whose steps are written to an engine.
@@ -40,16 +41,25 @@ func (s *storedTable) reload() {
 	}
 }
 
-// drop grants and marks a lease, and returns the step that drops it.
-func (s *storedTable) drop(id, ttl, ended int64) *Step {
-	incarnation := rand.Uint64() | 1
-	_, _ = s.Evaluate(&pontoonpb.GrantLeaseRequest{Id: id, Incarnation: incarnation, Ttl: ttl})
-	_, _ = s.Evaluate(&pontoonpb.MarkLeaseRequest{Id: id})
-	step, err := s.Evaluate(&pontoonpb.DropLeaseRequest{Id: id, Incarnation: incarnation, Ended: ended})
+func (s *storedTable) evaluate(op proto.Message) *Step {
+	step, err := s.Evaluate(op)
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	return step
+}
+
+// drop grants a lease with a span, and returns the step that drops it.
+func (s *storedTable) drop(id, ttl, ended int64) *Step {
+	s.evaluate(&pontoonpb.GrantLeaseRequest{Id: id, Incarnation: rand.Uint64() | 1, Ttl: ttl})
+	s.evaluate(&pontoonpb.RegisterSpanRequest{Id: id, Span: wire.SpanToProto(ids.UserSpace)})
+	return s.revoke(id, ended)
+}
+
+// revoke marks a lease, and returns the step that drops it.
+func (s *storedTable) revoke(id, ended int64) *Step {
+	marked := s.evaluate(&pontoonpb.MarkLeaseRequest{Id: id}).Reply.(*pontoonpb.MarkLeaseReply)
+	return s.evaluate(&pontoonpb.DropLeaseRequest{Id: id, Incarnation: marked.Incarnation, Ended: ended})
 }
 
 func (s *storedTable) commit(step *Step) {
@@ -113,5 +123,36 @@ func TestEndedLeasesInPages(t *testing.T) {
 	}
 	if endedMax.Get() >= leases && !slices.Equal(pages, []int{2, 2, 1}) {
 		t.Errorf("the pages have %v leases", pages)
+	}
+}
+
+// TestEndedLeasesHadKeys ends leases without spans. All but one have lost theirs to narrowing.
+func TestEndedLeasesHadKeys(t *testing.T) {
+	const unused, narrowed, inherited = 1, 2, 3 // each ends at the revision of its ID
+	s := newStoredTable(t)
+	for _, id := range []int64{unused, narrowed, inherited} {
+		s.commit(s.evaluate(&pontoonpb.GrantLeaseRequest{Id: id, Incarnation: 1, Ttl: 86400}))
+		if id != unused {
+			s.commit(s.evaluate(&pontoonpb.RegisterSpanRequest{Id: id, Span: wire.SpanToProto(ids.UserSpace)}))
+		}
+	}
+	review := s.Review(&pontoonpb.LeaseSpansRequest{Span: wire.SpanToProto(ids.LeaseSpan)})
+	narrow := &pontoonpb.NarrowLeasesRequest{Token: review.Token}
+	for _, from := range review.Spans {
+		narrow.Spans = append(narrow.Spans, &pontoonpb.NarrowedSpan{From: from})
+	}
+	s.commit(s.evaluate(narrow))
+	if spans := s.find(narrowed, 0).spans; len(spans) > 0 {
+		t.Fatalf("narrowing has left the spans %v", spans)
+	}
+	s.commit(s.revoke(unused, unused))
+	s.commit(s.revoke(narrowed, narrowed))
+	if got, want := s.endings(), []int64{narrowed}; !slices.Equal(got, want) {
+		t.Errorf("the table has the ended leases %v, want %v", got, want)
+	}
+	s.reload()
+	s.commit(s.revoke(inherited, inherited))
+	if got, want := s.endings(), []int64{narrowed, inherited}; !slices.Equal(got, want) {
+		t.Errorf("the next leader has the ended leases %v, want %v", got, want)
 	}
 }

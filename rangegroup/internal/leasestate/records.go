@@ -50,6 +50,7 @@ type leaseRecord struct {
 	owner       leaseowner.Owner
 	ttl         int64 // seconds
 	revoking    bool
+	unused      bool          // this leader granted it, and it has never had a span; narrowing can leave a used lease without any
 	spans       []ids.Span    // in key order of their starts
 	deadline    time.Duration // in the time of Records.now; takes effect once timers run
 	due         time.Duration // when Tick next checks it; not after the deadline
@@ -149,6 +150,7 @@ func (t *Records) do(c *recordChange) {
 		t.checkAt(c.rec, c.markedAt+reportInterval)
 	case c.setsSpans:
 		c.rec.spans = c.after
+		c.rec.unused = false
 	case c.checkpoints:
 		c.rec.checkpoint = c.to
 		t.setTTL(c.rec, c.ttl)
@@ -243,7 +245,8 @@ func (t *Records) Evaluate(op proto.Message) (*Step, error) {
 		if rec != nil {
 			s.record, s.Entry = &recordChange{rec: rec, drops: true}, true
 		}
-		if rec != nil && op.Ended > 0 {
+		mayHaveHadKeys := rec != nil && !rec.unused
+		if mayHaveHadKeys && op.Ended > 0 {
 			s.ending = t.ended.add(rec, op.Ended)
 		}
 	case *pontoonpb.RenewLeasesRequest:
@@ -382,6 +385,7 @@ func (t *Records) grant(s *Step, op *pontoonpb.GrantLeaseRequest, now time.Durat
 		return
 	}
 	rec := &leaseRecord{id: op.Id, incarnation: op.Incarnation, owner: leaseowner.FromProto(op.Owner), ttl: op.Ttl, index: -1}
+	rec.unused = true
 	rec.extend(now)
 	s.record, s.Entry = &recordChange{rec: rec, grants: true}, true
 	s.renews = []*leaseRecord{rec}
