@@ -21,8 +21,9 @@ type Status struct {
 	// Counted since the replica was opened on this node.
 	Writes, Reads, WriteBytes, ReadBytes int64
 	Work                                 int64 // see package cost
-	// Leases is the number of lease records in the range. Only a serving leader knows it.
-	Leases int64
+	// Leases is the number of lease records in the range. Only a serving leader knows it, and sets LeasesKnown.
+	Leases      int64
+	LeasesKnown bool
 	// LeasedBytes estimates the size of the range's index of leased keys. It is -1 until a leader has loaded it.
 	LeasedBytes int64
 }
@@ -61,12 +62,13 @@ func (h *Host) Statuses() []Status {
 
 func (r *Replica) status() Status {
 	s := r.shared.Load()
+	leasesKnown := r.load.leasesByUser.Load() != nil // before the number, which a new leader stores first
 	st := Status{
 		Descriptor: s.desc, Raft: r.raft(), GCFloor: s.gcFloor,
 		MaxRevision: ids.Revision(r.load.maxRevision.Load()),
 		Writes:      r.load.writes.Load(), Reads: r.load.reads.Load(), Work: r.load.work.Load(),
 		WriteBytes: r.load.writeBytes.Load(), ReadBytes: r.load.readBytes.Load(), Leases: r.load.leases.Load(),
-		LeasedBytes: r.load.leasedBytes.Load(),
+		LeasedBytes: r.load.leasedBytes.Load(), LeasesKnown: leasesKnown,
 	}
 	diverted := r.load.diverted.Load()
 	st.Reads, st.Work = st.Reads+diverted, st.Work+diverted*cost.Request

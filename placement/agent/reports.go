@@ -227,7 +227,8 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 // leases returns the number of leases in a range. A new leader knows it only once it serves. Until then the stored
 // records are counted, or placement would take the range for empty and merge it.
 func (r *reporter) leases(s *rangegroup.Status) uint64 {
-	if s.Leases == 0 && ids.SystemSpan.Covers(s.Descriptor.Span) {
+	unknown := s.Leases == 0 && !s.LeasesKnown
+	if unknown && ids.SystemSpan.Covers(s.Descriptor.Span) {
 		if stored, err := r.a.ranges.FindSplitKey(s.Descriptor.ID); err == nil {
 			return uint64(stored.Keys)
 		}

@@ -55,6 +55,10 @@ func TestNewLeaderReportsItsLeases(t *testing.T) {
 	if p := newReporter(a).describe(s, true); p.Leases != 3 {
 		t.Errorf("it is reported with %d leases, want 3", p.Leases)
 	}
+	s.LeasesKnown = true // the records are not counted again, which would scan those of ended leases too
+	if p := newReporter(a).describe(s, true); p.Leases != 0 {
+		t.Errorf("a serving leader without leases is reported with %d", p.Leases)
+	}
 }
 
 // change changes the data in the agent's engine, first in memory only.
