@@ -91,7 +91,7 @@ func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *S
 	// A lease that is granted later than this has no key in the cut.
 	var records []etcdfile.Lease
 	err = own.await(ctx, func() (err error) {
-		records, err = s.listLeases(ctx, collect.attached)
+		records, err = s.listLeases(ctx, c.at, collect.attached)
 		return err
 	})
 	if err != nil {

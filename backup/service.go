@@ -44,8 +44,8 @@ type Config struct {
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
 	// Settings returns the quotas and placement rules, for a file of the whole cluster.
 	Settings func(ctx context.Context) (map[string][]byte, error)
-	// RevokedLeases returns the leases that have ended recently, newest first. It is nil if Leases has all that are known.
-	RevokedLeases func(ctx context.Context) ([]etcdfile.Lease, error)
+	// RevokedLeases returns the leases that have ended recently. It is nil if Leases has all that are known.
+	RevokedLeases func(ctx context.Context) ([]RevokedLease, error)
 	// TenantDeleted returns the revision in tenancy.DeletionSetting, or 0. It is nil if Cluster has no history before that.
 	TenantDeleted func(ctx context.Context) (ids.Revision, error)
 	// Space returns the bytes that a snapshot may take on the disk, and how much the node's own data takes.

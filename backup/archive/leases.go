@@ -78,11 +78,13 @@ func (p *Point) revokedLater() (out []Lease) {
 	}
 	attached := map[int64]bool{}
 	known := p.eachAttachment(func(_ int, id int64, _ ids.Span) { attached[id] = true })
+	mayHaveKeys := func(id int64) bool { return attached[id] || !known }
+	var revoked []backup.RevokedLease
 	for _, l := range p.top.RevokedLeases {
-		mayHaveKeys := attached[l.ID] || !known
-		if l.Revision > p.Revision && mayHaveKeys {
-			out = append(out, l.Lease)
-		}
+		revoked = append(revoked, backup.RevokedLease{Lease: etcdfile.Lease(l.Lease), Revision: l.Revision})
+	}
+	for _, l := range backup.RevokedAfter(revoked, p.Revision, mayHaveKeys) {
+		out = append(out, Lease(l))
 	}
 	return out
 }

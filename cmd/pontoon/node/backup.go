@@ -1,11 +1,9 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
-	"slices"
 	"strconv"
 	"time"
 
@@ -13,7 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/undecided"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
-	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -47,11 +44,10 @@ func (f *frontend) backupConfig() backup.Config {
 			}
 			return out, err
 		},
-		RevokedLeases: func(ctx context.Context) (out []etcdfile.Lease, err error) {
+		RevokedLeases: func(ctx context.Context) (out []backup.RevokedLease, err error) {
 			ended, err := f.leases.RecentlyEnded(ctx)
-			slices.SortFunc(ended, func(a, b lease.Ended) int { return cmp.Compare(b.Revision, a.Revision) })
 			for _, l := range ended {
-				out = append(out, etcdfile.Lease{ID: l.ID, TTL: l.TTL, Owner: l.Owner})
+				out = append(out, backup.RevokedLease{ID: l.ID, TTL: l.TTL, Owner: l.Owner, Revision: l.Revision})
 			}
 			return out, err
 		},

@@ -20,9 +20,6 @@ func (v *survivors) withCatalog(cfg backup.Config) backup.Config {
 		value, _ := v.catalog.Setting(tenancy.DeletionSetting)
 		return tenancy.ParseDeletion(value), nil
 	}
-	if cfg.RevokedLeases == nil { // no cluster runs on the copies
-		cfg.RevokedLeases = v.revokedLeases
-	}
 	readUsers := cfg.Auth
 	cfg.Auth = func(ctx context.Context) (etcdfile.Auth, error) {
 		users, err := readUsers(ctx)

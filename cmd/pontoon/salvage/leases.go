@@ -1,11 +1,11 @@
 package salvage
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -56,9 +56,8 @@ func (c *copied) addLeasesWithKeys(leases map[int64]bool) error {
 	return errors.Join(err, corrupt)
 }
 
-// revokedLeases returns the ended leases of all intact directories, newest first. A rewind can bring their keys back.
-func (v *survivors) revokedLeases(context.Context) (leases []etcdfile.Lease, _ error) {
-	var all []*pontoonpb.LeaseRecord
+// revokedLeases returns the ended leases of all intact directories. A rewind can bring their keys back.
+func (v *survivors) revokedLeases() (leases []backup.RevokedLease, _ error) {
 	for _, c := range v.copies {
 		if len(c.damage) > 0 {
 			continue
@@ -67,11 +66,10 @@ func (v *survivors) revokedLeases(context.Context) (leases []etcdfile.Lease, _ e
 		if err != nil {
 			return nil, c.unusable(err)
 		}
-		all = append(all, ended...)
-	}
-	slices.SortStableFunc(all, func(a, b *pontoonpb.LeaseRecord) int { return cmp.Compare(b.Ended, a.Ended) })
-	for _, rec := range all {
-		leases = append(leases, etcdfile.Lease{ID: rec.Id, TTL: rec.Ttl, Owner: leaseowner.FromProto(rec.Owner)})
+		for _, rec := range ended {
+			owner := leaseowner.FromProto(rec.Owner)
+			leases = append(leases, backup.RevokedLease{ID: rec.Id, TTL: rec.Ttl, Owner: owner, Revision: ids.Revision(rec.Ended)})
+		}
 	}
 	return leases, nil
 }

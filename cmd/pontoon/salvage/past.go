@@ -106,9 +106,15 @@ func (p *pastState) History(
 	return ctx.Err()
 }
 
-// leases returns the newest lease records, since they have no history. A lease that only keys name is recreated: from an
-// older replica's record, or else by package backup.
+// leases returns the leases of the keys that have ended after the rewind's revision, and then the newest lease records, since
+// they have no history. A lease that only keys name is recreated: from an older replica's record, or else by package backup.
 func (p *pastState) leases(context.Context) (out []etcdfile.Lease, err error) {
+	revoked, err := p.v.revokedLeases()
+	if err != nil {
+		return nil, err
+	}
+	hasKeys := func(id int64) bool { return p.attached[id] }
+	out = backup.RevokedAfter(revoked, p.rewound.Revision, hasKeys) // not the snapshot's revision, which skips ahead
 	add := func(l etcdfile.Lease) {
 		out = append(out, l)
 		delete(p.attached, l.ID)
