@@ -78,12 +78,12 @@ const reservedPrefixTTL = 30 * time.Second
 func (s *Service) releasePrefixesLocked(now time.Duration) (commands []*pontoonpb.PlacementCommand) {
 	reservations := s.mu.catalog.Auth().Reservations()
 	if !s.mu.leading || len(reservations) == 0 {
-		s.mu.prefixExpiry = nil
+		s.mu.expiries.prefixes = nil
 		return nil
 	}
 	expiry := make(map[uint64]time.Duration, len(reservations))
 	for _, r := range reservations {
-		due, known := s.mu.prefixExpiry[r.Id]
+		due, known := s.mu.expiries.prefixes[r.Id]
 		if known && now < due {
 			expiry[r.Id] = due
 			continue
@@ -100,6 +100,6 @@ func (s *Service) releasePrefixesLocked(now time.Duration) (commands []*pontoonp
 		release := &pontoonpb.AuthCommand{Caller: &pontoonpb.AuthCaller{Internal: true}, Method: "TenantRelease", Request: request}
 		commands = append(commands, &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_Auth{Auth: release}})
 	}
-	s.mu.prefixExpiry = expiry
+	s.mu.expiries.prefixes = expiry
 	return commands
 }

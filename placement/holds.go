@@ -51,17 +51,17 @@ type holdWatch struct {
 // their TTLs.
 func (s *Service) endHoldsLocked(now time.Duration) (commands []*pontoonpb.PlacementCommand) {
 	if !s.mu.leading {
-		s.mu.holds = nil
+		s.mu.expiries.holds = nil
 		return nil
 	}
 	holds := s.mu.catalog.Holds()
 	if len(holds) == 0 {
-		s.mu.holds = nil
+		s.mu.expiries.holds = nil
 		return nil
 	}
 	seen := make(map[uint64]holdWatch, len(holds))
 	for _, h := range holds {
-		w, ok := s.mu.holds[h.ID]
+		w, ok := s.mu.expiries.holds[h.ID]
 		switch {
 		case !ok:
 			w = holdWatch{renewals: h.Renewals, begun: now, since: now}
@@ -79,6 +79,6 @@ func (s *Service) endHoldsLocked(now time.Duration) (commands []*pontoonpb.Place
 		}
 		seen[h.ID] = w
 	}
-	s.mu.holds = seen
+	s.mu.expiries.holds = seen
 	return commands
 }

@@ -21,6 +21,12 @@ const (
 	jumpRetry    = time.Second
 )
 
+// dueJump is what a replica needs in order to propose the jump.
+type dueJump struct {
+	past      ids.Revision  // see SetJumpPast
+	proposeAt time.Duration // when it may be proposed again
+}
+
 // SetJumpPast stores a revision that a due jump must pass, in the engine of a placement replica that has not started yet.
 func SetJumpPast(e *storage.Engine, last ids.Revision) error {
 	return e.SetNodeValue(jumpPastName, strconv.AppendInt(nil, int64(last), 10))
@@ -40,11 +46,11 @@ func loadJumpPast(e *storage.Engine) (ids.Revision, error) {
 
 // jumpLocked returns the command that makes a due jump, unless it was proposed recently.
 func (s *Service) jumpLocked(now time.Duration) []sequencer.Command {
-	if !s.mu.leading || now < s.mu.jumpAt {
+	if !s.mu.leading || now < s.mu.jump.proposeAt {
 		return nil
 	}
-	s.mu.jumpAt = now + jumpRetry
-	last := max(s.jumpPast, s.mu.catalog.Sequencer().Ceiling)
+	s.mu.jump.proposeAt = now + jumpRetry
+	last := max(s.mu.jump.past, s.mu.catalog.Sequencer().Ceiling)
 	target := jump.Past(int64(last), s.cfg.Wall.Now())
 	return []sequencer.Command{catalog.JumpTo(ids.Revision(target))}
 }

@@ -73,7 +73,7 @@ func (m *serviceMetrics) Collect(ch chan<- prometheus.Metric) {
 	holds, now := s.mu.catalog.Holds(), s.cfg.Clock.Now()
 	ages := make([]time.Duration, len(holds))
 	for i, h := range holds {
-		if w, ok := s.mu.holds[h.ID]; ok {
+		if w, ok := s.mu.expiries.holds[h.ID]; ok {
 			ages[i] = now - w.begun
 		}
 	}

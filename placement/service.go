@@ -32,6 +32,12 @@ const defaultLease = time.Second
 // proposalsMax limits the calls that wait to be proposed.
 const proposalsMax = 1024
 
+// expiries are the leader's timers for records that end unless their owners renew or use them.
+type expiries struct {
+	holds    map[uint64]holdWatch
+	prefixes map[uint64]time.Duration // by the ID of a pontoonpb.TenantReservation
+}
+
 // Service is one replica of the placement group: the catalog and, while it leads, the sequencer.
 //
 // The caller calls New, then multiraft.Host.Add with StateMachine, then Start. It calls Close before it
@@ -47,8 +53,6 @@ type Service struct {
 	calls   callQueue
 	present atomic.Bool // mu.voters is not empty; written under mu
 
-	jumpPast ids.Revision // see SetJumpPast
-
 	mu struct {
 		sync.Mutex
 		catalog   *catalog.Catalog
@@ -60,13 +64,12 @@ type Service struct {
 		releasing bool          // set by Release: the sequencer never takes a lease again
 		handing   bool          // the leadership is being transferred: no lease is taken meanwhile
 		keepUntil time.Duration // no transfer before this time, because the last one failed
-		jumpAt    time.Duration // when a due jump may be proposed again
-		holds     map[uint64]holdWatch
+		jump      dueJump
+		expiries  expiries
 		logged    uint64 // the newest epoch whose start was logged
 		closed    bool
 
-		membersIndex uint64                   // see Membership.Index
-		prefixExpiry map[uint64]time.Duration // by the ID of a pontoonpb.TenantReservation
+		membersIndex uint64 // see Membership.Index
 	}
 	reports    reports
 	findings   findings
@@ -180,7 +183,7 @@ func (s *Service) load() error {
 		s.mu.catalog = catalog.NewLoader().Catalog()
 		return nil
 	}
-	if s.jumpPast, err = loadJumpPast(s.cfg.Engine); err != nil {
+	if s.mu.jump.past, err = loadJumpPast(s.cfg.Engine); err != nil {
 		return err
 	}
 	b, err := loadCatalog(s.cfg.Engine)
