@@ -148,6 +148,37 @@ func TestOperatorRecords(t *testing.T) {
 	})
 }
 
+// TestOperatorFilesInAdminDirectory: log shippers find administrative records by that directory. It must be durable even
+// if no other series has synced it.
+func TestOperatorFilesInAdminDirectory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		wantDurable := func(disk *vfs.MemFS, path string) {
+			if _, err := disk.CrashClone(vfs.CrashCloneCfg{}).Stat(path); err != nil {
+				t.Errorf("after a power failure: %v", err)
+			}
+		}
+		disk := vfs.NewCrashableMem()
+		w := startLog(t, 1, disk)
+		w.Record(operatorSplit("olga"))
+		synctest.Wait()
+		wantDurable(disk, "/audit/admin/operators/000001.jsonl")
+
+		onlyOperators := func(ctx context.Context, r *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
+			resp, err := w.HandOver(ctx, r)
+			if err != nil {
+				return nil, err
+			}
+			resp.Files = slices.DeleteFunc(resp.Files, func(f *pontoonpb.AuditFile) bool { return !f.Operators })
+			return resp, nil
+		}
+		heirDisk := vfs.NewCrashableMem()
+		if err := startLog(t, 2, heirDisk).Inherit(t.Context(), onlyOperators, false); err != nil {
+			t.Fatal(err)
+		}
+		wantDurable(heirDisk, "/audit/inherited/1/admin/operators/000001.jsonl")
+	})
+}
+
 func TestOperatorCannotFillRootsRoom(t *testing.T) {
 	r := newRing()
 	for r.push(entry{class: operatorChange, lines: make([]byte, 1000)}) {

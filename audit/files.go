@@ -15,7 +15,8 @@ import (
 
 // The log has three series of at most filesMax files, which are numbered in the order in which they were begun. The first
 // has every record. The others repeat the administrative ones, so that traffic cannot evict them: root's in adminDir, and
-// those of operators, who must not evict root's, in operatorDir.
+// those of operators, who must not evict root's, in operatorDir. That is inside adminDir, so that log shippers can
+// exclude or select all administrative records by one directory.
 const (
 	filesMax          = 16
 	fileBytesMax      = 16 << 20
@@ -28,8 +29,20 @@ const (
 // syncedFiles is a series of administrative records.
 type syncedFiles struct {
 	files
+	parents []string              // the directories that lead to the files' own
 	pending []byte                // the lines that the files lack; after a failed write they are kept for the next one
 	failed  atomic.Pointer[error] // the result of the last write
+}
+
+// newSyncedFiles returns the series in a subdirectory of the log, which is given as the elements of its path.
+func newSyncedFiles(cfg Config, path ...string) syncedFiles {
+	dir := cfg.Dir
+	parents := []string{cfg.FS.PathDir(dir)}
+	for _, name := range path {
+		parents = append(parents, dir)
+		dir = cfg.FS.PathJoin(dir, name)
+	}
+	return syncedFiles{fs: cfg.FS, dir: dir, bytesMax: adminFileBytesMax, parents: parents}
 }
 
 // add queues the lines of a record for flush.
@@ -49,8 +62,7 @@ func (f *syncedFiles) flush() {
 	complete := bytes.LastIndexByte(f.pending[:n], '\n') + 1
 	f.pending = slices.Delete(f.pending, 0, complete)
 	if err == nil {
-		logDir := f.fs.PathDir(f.dir)
-		err = f.sync(f.fs.PathDir(logDir), logDir)
+		err = f.sync(f.parents...)
 	}
 	f.failed.Store(&err)
 }

@@ -221,7 +221,9 @@ func (l *Log) syncCopies(files []*pontoonpb.AuditFile, kept map[fileID]int64) er
 		if err := syncFile(disk, dir.path(id.number)); err != nil {
 			return err
 		}
-		dirs = append(dirs, dir.dir, disk.PathDir(dir.dir))
+		for path := dir.dir; disk.PathBase(path) != inheritedDir; path = disk.PathDir(path) {
+			dirs = append(dirs, path)
+		}
 	}
 	if len(dirs) == 0 {
 		return nil
@@ -272,7 +274,7 @@ func (l *Log) directoryOf(s series) *files {
 	case rootRecords:
 		dir = l.cfg.FS.PathJoin(dir, adminDir)
 	case operatorRecords:
-		dir = l.cfg.FS.PathJoin(dir, operatorDir)
+		dir = l.cfg.FS.PathJoin(dir, adminDir, operatorDir)
 	}
 	return &files{fs: l.cfg.FS, dir: dir}
 }

@@ -98,8 +98,8 @@ func New(cfg Config) *Log {
 		asked:    make(chan chan struct{}), read: make(chan struct{}, 1),
 		inheriting:    make(chan struct{}, 1),
 		files:         files{fs: cfg.FS, dir: cfg.Dir, bytesMax: fileBytesMax},
-		adminFiles:    syncedFiles{fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, adminDir), bytesMax: adminFileBytesMax},
-		operatorFiles: syncedFiles{fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, operatorDir), bytesMax: adminFileBytesMax},
+		adminFiles:    newSyncedFiles(cfg, adminDir),
+		operatorFiles: newSyncedFiles(cfg, adminDir, operatorDir),
 		budgets:       budgets{refilled: map[string]time.Time{}},
 		lostTotal: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: "pontoon", Subsystem: "audit", Name: "lost_total",
