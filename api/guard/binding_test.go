@@ -102,6 +102,7 @@ func TestBoundTxnDuringCreation(t *testing.T) {
 				if user != "owner" {
 					ctx = w.as(user)
 				}
+				ctx = binding.WithBase(ctx, 4)
 				if err := w.sendBound(ctx, expected, func() { tc.meanwhile(w) }); !errors.Is(err, tc.want) {
 					t.Errorf("%s, %s expects %q: got %v, want %v", name, user, expected, err, tc.want)
 				}
@@ -114,6 +115,26 @@ func TestBoundTxnDuringCreation(t *testing.T) {
 	for _, known := range [][]*pontoonpb.AuthTenant{nil, {a}} {
 		if err := w.sendBound(w.as("root"), binding.Anyone, func() { reserve(w, "a") }, known...); err != nil {
 			t.Errorf("a repeated creation stops a write to the existing tenant: %v", err)
+		}
+	}
+}
+
+// TestBoundTxnAfterCreation: a repeated request, or a later one of the same command, reaches no new tenant either.
+func TestBoundTxnAfterCreation(t *testing.T) {
+	w := newWorld(t)
+	ctx := w.as("writer")
+	w.addTenant("a", 5)
+	for name, tc := range map[string]struct {
+		ctx  context.Context
+		want error
+	}{
+		"begun earlier":  {binding.WithBase(ctx, 4), binding.ErrChanged},
+		"begun later":    {binding.WithBase(ctx, 5), nil},
+		"no base":        {ctx, nil},
+		"malformed base": {metadata.AppendToOutgoingContext(ctx, "pontoon-base-revision", "x"), binding.ErrChanged},
+	} {
+		if err := w.sendBound(tc.ctx, binding.Anyone, func() {}); !errors.Is(err, tc.want) {
+			t.Errorf("%s: got %v, want %v", name, err, tc.want)
 		}
 	}
 }

@@ -131,11 +131,9 @@ func (g *Guard) turnedOn(ctx context.Context) bool {
 func (g *Guard) permit(ctx context.Context, r *Rule, req any) (context.Context, error) {
 	condition := conditionOf(ctx, req)
 	if condition != nil { // adding a tenant or releasing a prefix does not move the fence, so a stale copy would go unnoticed
-		c, err := g.Fresh(ctx)
-		if err != nil {
+		if _, err := g.Fresh(ctx); err != nil {
 			return nil, err
 		}
-		condition.Pin(c.TenantOfKey)
 	}
 	if FromOwner(ctx) {
 		if condition == nil {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cmdtest"
@@ -164,6 +165,47 @@ func TestKeysSpareSuccessor(t *testing.T) {
 		h.create("blue")
 		h.run(1, resume, "tenant blue was created after --as-of")
 		h.as("blue").wantKeys("")
+	})
+}
+
+// atOutput calls a function whenever a command prints. It does so first for the preview.
+type atOutput func()
+
+func (f atOutput) Write(text []byte) (int, error) {
+	f()
+	return len(text), nil
+}
+
+// TestPlainUserSparesNewTenant: a user who cannot list tenants writes to those that are older than its command, and to
+// no named one that is created after the preview.
+func TestPlainUserSparesNewTenant(t *testing.T) {
+	longtest.SlowUnderRace(t)
+	t.Parallel()
+	withTenantHost(t, "", func(h tenantHost) {
+		plain := h.addPlainUser()
+		h.writeFile("f", `{"key":"k","value":"old"}`)
+		h.put("/restored/k", "old")
+		old := h.put("/undone/k", "old")
+		h.run(0, "backup create $DIR/b", "")
+		h.must(h.cli.Delete(t.Context(), "/restored/k"))
+		h.must(h.cli.Delete(t.Context(), "/undone/k"))
+		for name, line := range map[string]string{
+			"loaded":   "keys load /loaded/ $DIR/f --rename-from= --yes",
+			"undone":   fmt.Sprint("keys undo /undone/ --force --yes --to ", old),
+			"restored": "backup restore $DIR/b --prefix /restored/ --force --yes",
+		} {
+			args := strings.Fields(strings.ReplaceAll(line, "$DIR", h.dir))
+			args = append(args, "--user=plain:pw", "--endpoints", h.cli.Endpoints()[0])
+			create := atOutput(sync.OnceFunc(func() { h.create(name) }))
+			var stderr strings.Builder
+			code := run(args, strings.NewReader(""), create, &stderr)
+			if code != 1 || !strings.Contains(stderr.String(), "was created, deleted or replaced") {
+				t.Errorf("%s exits with %d: %s", line, code, &stderr)
+			}
+			h.as(name).wantKeys("")
+			plain.run(0, line, "")
+			h.as(name).wantKeys("k=old")
+		}
 	})
 }
 

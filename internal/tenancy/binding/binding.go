@@ -4,11 +4,11 @@ package binding
 
 import (
 	"context"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -17,14 +17,18 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// header lists an Owner for each key of keysOf, separated by commas. An empty one repeats the previous one.
-const header = "pontoon-key-owners"
+const (
+	// header lists an Owner for each key of keysOf, separated by commas. An empty one repeats the previous one.
+	header = "pontoon-key-owners"
+	// baseHeader is the revision of WithBase, in decimal. It is separate, because 0.9.0 rejects an unknown Owner.
+	baseHeader = "pontoon-base-revision"
+)
 
 // Owner is the expected tenant of a key: its creation revision in decimal, or one of the constants.
 type Owner string
 
 const (
-	// Anyone accepts any tenant, or none, except a named one that is created while the request is in flight.
+	// Anyone accepts any tenant, or none, except a named one that is newer than the revision of WithBase.
 	Anyone Owner = "*"
 	// Nobody accepts no tenant except a namespace from 0.5.0, from which no earlier data is hidden.
 	Nobody Owner = "-"
@@ -49,6 +53,25 @@ func Bind(ctx context.Context, txn *pb.TxnRequest, tenants []*pontoonpb.AuthTena
 	return metadata.AppendToOutgoingContext(ctx, header, strings.Join(owners, ","))
 }
 
+// WithBase adds the revision at which a command began. It keeps all requests of a client that cannot identify tenants,
+// including repeated ones, away from the tenants that were created since.
+func WithBase(ctx context.Context, revision int64) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, baseHeader, strconv.FormatInt(revision, 10))
+}
+
+// baseOf returns the revision of WithBase for an incoming request.
+func baseOf(ctx context.Context) int64 {
+	values := metadata.ValueFromIncomingContext(ctx, baseHeader)
+	if len(values) == 0 {
+		return math.MaxInt64
+	}
+	revision, err := strconv.ParseInt(values[0], 10, 64)
+	if err != nil {
+		return 0 // like a malformed Owner, it must not widen the condition
+	}
+	return revision
+}
+
 func ownerOf(t *pontoonpb.AuthTenant) Owner { return Owner(strconv.FormatInt(t.Created, 10)) }
 
 // keysOf returns the keys that a Txn compares or writes. A range counts as its first key.
@@ -71,16 +94,16 @@ func keysOf(txn *pb.TxnRequest) (keys [][]byte) {
 
 // Condition is what a server has received from Bind.
 type Condition struct {
-	keys      [][]byte
-	owners    string
-	onArrival func(key []byte) *pontoonpb.AuthTenant // nil before Pin
+	keys   [][]byte
+	owners string
+	base   int64
 }
 
 // Of returns the condition of an incoming request, or nil.
 func Of(ctx context.Context, req any) *Condition {
 	if txn, ok := req.(*pb.TxnRequest); ok {
 		if values := metadata.ValueFromIncomingContext(ctx, header); len(values) > 0 {
-			return &Condition{keys: keysOf(txn), owners: values[0]}
+			return &Condition{keys: keysOf(txn), owners: values[0], base: baseOf(ctx)}
 		}
 	}
 	return nil
@@ -88,15 +111,6 @@ func Of(ctx context.Context, req any) *Condition {
 
 // Keys returns the keys that the condition is about. They must not be modified.
 func (c *Condition) Keys() [][]byte { return c.keys }
-
-// Pin notes the tenants at the request's arrival, for clients that cannot identify them. It must precede Check.
-func (c *Condition) Pin(tenantOf func(key []byte) *pontoonpb.AuthTenant) { c.onArrival = tenantOf }
-
-// createdMeanwhile reports whether a key has got its tenant since Pin. An unnamed tenant does not count: it is meant to get
-// the keys that its prefix has, and its namespace may be set during an adoption.
-func (c *Condition) createdMeanwhile(key []byte, t *pontoonpb.AuthTenant) bool {
-	return c.onArrival != nil && t.GetName() != "" && !tenancy.Same(t, c.onArrival(key))
-}
 
 // Check returns ErrChanged unless each key has the expected tenant.
 func (c *Condition) Check(tenantOf func(key []byte) *pontoonpb.AuthTenant) error {
@@ -106,17 +120,18 @@ func (c *Condition) Check(tenantOf func(key []byte) *pontoonpb.AuthTenant) error
 		if next, rest, _ = strings.Cut(rest, ","); next != "" {
 			want = Owner(next)
 		}
-		if t := tenantOf(key); !want.accepts(t) || c.createdMeanwhile(key, t) {
+		if !want.accepts(tenantOf(key), c.base) {
 			return ErrChanged
 		}
 	}
 	return nil
 }
 
-func (o Owner) accepts(t *pontoonpb.AuthTenant) bool {
+func (o Owner) accepts(t *pontoonpb.AuthTenant, base int64) bool {
 	switch {
 	case o == Anyone:
-		return true
+		unnamed := t.GetName() == "" // such a tenant is meant to get the keys that its prefix has
+		return unnamed || t.Created <= base
 	case t.GetDeleting():
 		return false
 	case o == Nobody:

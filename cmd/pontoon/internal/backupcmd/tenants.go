@@ -133,7 +133,7 @@ func (o *restoreOptions) checkTenants(
 	if err != nil {
 		return nil, nil, err
 	}
-	kv := &bulk.BoundKV{KVClient: c.KV, Other: binding.Nobody}
+	kv := &bulk.BoundKV{KVClient: c.KV, Other: binding.Nobody, Base: changes.Base()}
 	if denied && o.force {
 		kv.Other = binding.Anyone // this user cannot identify the tenants that are newer than the last backup
 	} else if denied && outside != nil && errors.Is(probe(ctx, c.KV, nil, binding.Nobody, outside), binding.ErrChanged) {

@@ -92,6 +92,9 @@ func Compare(ctx context.Context, kv pb.KVClient, source Source, opt Options) (*
 	return compare(ctx, kv, source, opt, false)
 }
 
+// Base returns the revision after which a modified key is a conflict.
+func (c *Changes) Base() int64 { return c.base }
+
 // PlanRemoval finds the changes that delete all keys of a span up to a base revision, including those with a lease.
 func PlanRemoval(ctx context.Context, kv pb.KVClient, span Span, base int64, progress func(keys int64)) (*Changes, error) {
 	empty := func(func(Entry) error) error { return nil }

@@ -20,11 +20,14 @@ type BoundKV struct {
 	pb.KVClient
 	Tenants []*pontoonpb.AuthTenant // sorted by prefix
 	Other   binding.Owner           // of the remaining keys
+	Base    int64                   // the revision at which the command began; binding.Anyone needs it
 }
 
 // Txn implements pb.KVClient.
 func (kv *BoundKV) Txn(ctx context.Context, txn *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-	return kv.KVClient.Txn(binding.Bind(ctx, txn, kv.Tenants, kv.Other), txn, opts...)
+	ctx = binding.Bind(ctx, txn, kv.Tenants, kv.Other)
+	ctx = binding.WithBase(ctx, kv.Base)
+	return kv.KVClient.Txn(ctx, txn, opts...)
 }
 
 // TenantChanges is what a write does to one tenant.

@@ -98,6 +98,7 @@ func (w *write) run(ctx context.Context, c *cli.Conn, plan planner, stdout io.Wr
 	if err := w.fixBase(ctx, c); err != nil {
 		return err
 	}
+	kv.Base = w.base
 	changes, err := plan(ctx, c)
 	if err != nil {
 		return err
@@ -199,7 +200,8 @@ func (w *write) explainBinding(err error, kv *bulk.BoundKV) error {
 		return err
 	}
 	text := "stopped because a tenant of these keys was created, deleted or replaced: check pontoon tenant list"
-	if len(kv.Tenants) == 0 && w.sourceRevision != 0 {
+	needsForce := len(kv.Tenants) == 0 && w.sourceRevision != 0 && !w.force
+	if needsForce {
 		text = "stopped because some keys are a tenant's, and their history may be a predecessor's: run the command " +
 			"with the root role or as that tenant, or pass --force"
 	}
