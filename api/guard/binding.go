@@ -24,10 +24,13 @@ func checkCondition(condition *binding.Condition, c *auth.Copy) error {
 	if condition == nil {
 		return nil
 	}
-	if slices.ContainsFunc(condition.Keys(), c.Reserved) {
-		return binding.ErrChanged
+	if err := condition.Check(c.TenantOfKey); err != nil {
+		return err
 	}
-	return condition.Check(c.TenantOfKey)
+	if slices.ContainsFunc(condition.Keys(), c.Reserved) {
+		return binding.ErrReserved
+	}
+	return nil
 }
 
 // ownerPass permits a request of the node's owner, who needs no user, while its condition holds.

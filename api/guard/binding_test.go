@@ -84,7 +84,7 @@ func TestBoundTxnDuringCreation(t *testing.T) {
 		meanwhile func(*world)
 		want      error
 	}{
-		"reserved":          {func(w *world) { reserve(w, "a") }, binding.ErrChanged},
+		"reserved":          {func(w *world) { reserve(w, "a") }, binding.ErrReserved},
 		"neighbor reserved": {func(w *world) { reserve(w, "b") }, nil},
 		"created": {func(w *world) {
 			reserve(w, "a")

@@ -37,6 +37,10 @@ const (
 // ErrChanged rejects a Txn without an effect.
 var ErrChanged = status.Error(codes.FailedPrecondition, "pontoon: a tenant of these keys was created, deleted or replaced")
 
+// ErrReserved rejects a Txn without an effect, while a tenant of its keys is being created. The creation may still fail, so
+// the client should retry.
+var ErrReserved = status.Error(codes.Unavailable, "pontoon: a tenant is being created at these keys: try again")
+
 // Bind returns the context for sending a Txn. The tenants must be sorted by prefix, and other is expected of keys outside them.
 func Bind(ctx context.Context, txn *pb.TxnRequest, tenants []*pontoonpb.AuthTenant, other Owner) context.Context {
 	keys := keysOf(txn)

@@ -21,7 +21,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -178,9 +177,5 @@ func probeTenant(ctx context.Context, kv pb.KVClient, t *pontoonpb.AuthTenant, k
 // probe returns binding.ErrChanged unless a key has the expected owner.
 func probe(ctx context.Context, kv pb.KVClient, tenants []*pontoonpb.AuthTenant, other binding.Owner, key []byte) error {
 	bound := &bulk.BoundKV{KVClient: kv, Tenants: tenants, Other: other}
-	_, err := bound.Txn(ctx, &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}})
-	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
-		return nil // each write is checked anyway
-	}
-	return err
+	return bound.Probe(ctx, key)
 }

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// outageMax is how long a request is retried while the cluster is unavailable.
+	// outageMax is how long a request is retried while the cluster is unavailable. It must outlast the reservation that
+	// an interrupted creation of a tenant leaves behind; see reservedPrefixTTL in package placement.
 	outageMax = time.Minute
 	// throttleMax is how long it is retried while a quota or an overloaded node rejects it.
 	throttleMax = 10 * time.Minute

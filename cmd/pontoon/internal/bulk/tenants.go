@@ -30,6 +30,19 @@ func (kv *BoundKV) Txn(ctx context.Context, txn *pb.TxnRequest, opts ...grpc.Cal
 	return kv.KVClient.Txn(ctx, txn, opts...)
 }
 
+// Probe returns binding.ErrChanged unless a key has the expected owner. It waits while a tenant is being created there.
+func (kv *BoundKV) Probe(ctx context.Context, key []byte) error {
+	txn := &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}}
+	_, err := withRetries(ctx, func() (*pb.TxnResponse, error) {
+		resp, err := kv.Txn(ctx, txn)
+		if isThrottled(err) {
+			return nil, nil // each write is checked anyway
+		}
+		return resp, err
+	})
+	return err
+}
+
 // TenantChanges is what a write does to one tenant.
 type TenantChanges struct {
 	Tenant          *pontoonpb.AuthTenant
