@@ -21,6 +21,7 @@ type auditedClient struct {
 	user       string
 	privileged bool
 	operator   bool
+	charged    int // see audit.Call.Charged
 }
 
 // auditedClient describes the client of a call. ctx is the context that the guard gave to the service.
@@ -37,9 +38,11 @@ func (svc *Services) notingClient(method string, by *auditedClient, handle grpc.
 		if by.operator {
 			call := audit.Call{Time: time.Now(), Method: method, Request: req}
 			svc.addClient(ctx, &call, *by)
-			if err := svc.audit.Admit(call); err != nil {
+			charged, err := svc.audit.Admit(call)
+			if err != nil {
 				return nil, err
 			}
+			by.charged = charged
 		}
 		return handle(ctx, req)
 	}
@@ -79,6 +82,7 @@ func (svc *Services) addClient(ctx context.Context, call *audit.Call, by audited
 	call.User = by.user
 	call.Privileged = by.privileged
 	call.Operator = by.operator
+	call.Charged = by.charged
 	if call.User == "" {
 		call.User = svc.guard.User(ctx)
 	}

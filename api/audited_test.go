@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
@@ -145,7 +146,10 @@ func TestAuditOfOperator(t *testing.T) {
 	// The budget refills in real time, so it is used up before each of several attempts.
 	exhaust := func(user string) {
 		change := audit.Call{Method: pb.Maintenance_Defragment_FullMethodName, User: user, Operator: true}
-		for g.node.deps.Audit.Admit(change) == nil {
+		for {
+			if charged, _ := g.node.deps.Audit.Admit(change); charged == 0 {
+				return
+			}
 		}
 	}
 	var err error
@@ -162,6 +166,27 @@ func TestAuditOfOperator(t *testing.T) {
 	}
 	if got, want := g.administrativeCalls(t), []string{"root Maintenance/Defragment"}; !slices.Equal(got, want) {
 		t.Errorf("root's series has %q, want %q", got, want)
+	}
+}
+
+// TestAuditOfFailingOperator: calls that have changed nothing do not use up the budget, even if their records are large.
+func TestAuditOfFailingOperator(t *testing.T) {
+	g := runGuarded(t, nil)
+	g.users.User("olga", auth.OperatorRole)
+	g.users.Enable()
+	g.store.Follow()
+	login, err := pb.NewAuthClient(g.conn).Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "olga", Password: "olga"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx := metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, login.Token)
+	invalid := &pontoonpb.RangeSplitRequest{Key: make([]byte, 1000), KeepSeconds: -1}
+	size, _ := g.node.deps.Audit.Admit(audit.Call{Method: pontoonpb.Admin_RangeSplit_FullMethodName, Request: invalid, Operator: true})
+	const twoBudgets = 8 << 20
+	for i := range twoBudgets / size {
+		if _, err := pontoonpb.NewAdminClient(g.conn).RangeSplit(ctx, invalid); status.Code(err) != codes.InvalidArgument {
+			t.Fatalf("call %d: got %v", i, err)
+		}
 	}
 }
 

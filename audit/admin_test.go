@@ -191,8 +191,10 @@ func TestOperatorCannotFillRootsRoom(t *testing.T) {
 func TestOperatorBudget(t *testing.T) {
 	run(t, Config{}, func(w *world) {
 		admitted := func(c Call) (n int) {
-			for n < 100_000 && w.Admit(c) == nil {
-				n++
+			for ; n < 100_000; n++ {
+				if _, err := w.Admit(c); err != nil {
+					break
+				}
 			}
 			return n
 		}
@@ -200,7 +202,7 @@ func TestOperatorBudget(t *testing.T) {
 		if n := admitted(split); n < 15_000 || n > 25_000 {
 			t.Errorf("%d changes are admitted at once", n)
 		}
-		if err := w.Admit(split); !IsRefusal(err) {
+		if _, err := w.Admit(split); !IsRefusal(err) {
 			t.Errorf("got %v, want a refusal, of which only a few get a line", err)
 		}
 
@@ -209,7 +211,7 @@ func TestOperatorBudget(t *testing.T) {
 		preview.Request = &pontoonpb.RangeSplitRequest{Preview: true}
 		check.Method = pontoonpb.Admin_RangeCheck_FullMethodName
 		for name, c := range map[string]Call{"root": root, "a preview": preview, "a check": check, "another operator": operatorSplit("otto")} {
-			if err := w.Admit(c); err != nil {
+			if _, err := w.Admit(c); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
@@ -219,4 +221,34 @@ func TestOperatorBudget(t *testing.T) {
 			t.Errorf("%d changes are admitted after 100 seconds", n)
 		}
 	})
+}
+
+// TestOperatorRefund: an operator pays for exactly the calls that enter its series.
+func TestOperatorRefund(t *testing.T) {
+	for name, tc := range map[string]struct {
+		err      error
+		refunded bool
+	}{
+		"success": {nil, false},
+		"unknown": {context.Canceled, false},
+		"failure": {rpctypes.ErrGRPCEmptyKey, true},
+		"denial":  {rpctypes.ErrGRPCPermissionDenied, true},
+	} {
+		run(t, Config{}, func(w *world) {
+			split := operatorSplit("olga")
+			last := split
+			for {
+				charged, err := w.Admit(split)
+				if err != nil {
+					break
+				}
+				last.Charged = charged
+			}
+			last.Err = tc.err
+			w.Record(last)
+			if _, err := w.Admit(split); (err == nil) != tc.refunded {
+				t.Errorf("%s: the next call gets %v", name, err)
+			}
+		})
+	}
 }

@@ -20,7 +20,8 @@ const (
 	resultBytes = 64
 )
 
-var errTooManyChanges = status.Error(codes.ResourceExhausted,
+// ErrTooManyChanges rejects a call that exceeds an operator's budget. It has had no effect, and may be repeated later.
+var ErrTooManyChanges = status.Error(codes.ResourceExhausted,
 	"pontoon: too many changes by this operator, whose records would displace older ones in the audit log: slow down, or use the root role")
 
 // budgets has a token bucket for each operator that has made changes recently.
@@ -47,17 +48,26 @@ func (b *budgets) take(user string, bytes int) bool {
 	return true
 }
 
+// refund returns bytes that take has deducted.
+func (b *budgets) refund(user string, bytes int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if refilled, used := b.refilled[user]; used {
+		b.refilled[user] = refilled.Add(-time.Duration(bytes) * byteTime)
+	}
+}
+
 // Admit returns an error if a call is an operator's change that exceeds its budget. Such a call must not be executed. The
-// budget is charged in advance, so that concurrent calls cannot overdraw it.
-func (l *Log) Admit(c Call) error {
+// budget is charged in advance, so that concurrent calls cannot overdraw it. The result is for Call.Charged.
+func (l *Log) Admit(c Call) (charged int, _ error) {
 	if !c.Operator || !isAdministrativeMethod(c.Method) || !l.Wants(&c) {
-		return nil
+		return 0, nil
 	}
 	enc := l.encoders.Get().(*encoder)
 	size := len(l.encode(enc, &c, codes.OK, "")) + resultBytes
 	l.encoders.Put(enc)
 	if !l.budgets.take(c.User, size) {
-		return errTooManyChanges
+		return 0, ErrTooManyChanges
 	}
-	return nil
+	return size, nil
 }

@@ -40,6 +40,8 @@ type Call struct {
 	Privileged bool
 	// Operator is set if it is privileged only by the operator role.
 	Operator bool
+	// Charged is what Admit has returned. Record refunds it unless the call enters the operators' series.
+	Charged int
 	// Certificate and Serial are the name and the serial number of the client's certificate.
 	Certificate, Serial string
 	// Address is the client's. If the call came through the JSON gateway, it is that of the HTTP client.
@@ -198,7 +200,7 @@ var refusals = map[string]bool{
 	status.Convert(rpctypes.ErrGRPCPermissionDenied).Message(): true,
 	status.Convert(rpctypes.ErrGRPCInvalidAuthToken).Message(): true,
 	status.Convert(rpctypes.ErrGRPCAuthOldRevision).Message():  true,
-	status.Convert(errTooManyChanges).Message():                true,
+	status.Convert(ErrTooManyChanges).Message():                true,
 }
 
 // IsRefusal reports whether an error says that the client was not allowed to make its call.

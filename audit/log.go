@@ -149,6 +149,9 @@ func (l *Log) Record(c Call) {
 	case isAdministrative(&c, outcome):
 		e.class = rootChange
 	}
+	if c.Charged > 0 && e.class != operatorChange {
+		l.budgets.refund(c.User, c.Charged)
+	}
 	enc := l.encoders.Get().(*encoder)
 	e.lines = bytes.Clone(l.encode(enc, &c, code, outcome))
 	l.encoders.Put(enc)

@@ -5,13 +5,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/cluster/nodechange"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -121,20 +125,77 @@ func presplit(
 		return err
 	}
 	first.Preview = false
-	if _, err := a.RangeSplit(ctx, first); err != nil {
+	paced := &pacedChanges{admin: a, out: cmd.ErrOrStderr()}
+	if _, err := paced.split(ctx, first); err != nil {
 		return err
 	}
 	if end != "\x00" {
 		keys = append(keys, []byte(end))
 	}
+	// The earlier list may be outdated: only the first split keeps the ranges from being merged.
+	if list, err = a.RangeList(ctx, &pontoonpb.RangeListRequest{Key: prefix, RangeEnd: []byte(end)}); err != nil {
+		return err
+	}
+	keys = withoutBounds(keys, list.Ranges)
 	progress := cli.Progress{Out: cmd.ErrOrStderr()}
 	for i, key := range keys {
-		if _, err := a.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: key, Temporary: true}); err != nil {
+		if _, err := paced.split(ctx, &pontoonpb.RangeSplitRequest{Key: key, Temporary: true}); err != nil {
 			return fmt.Errorf("failed to split at %q: %s; run the command again to continue", key, cli.Plain(err))
 		}
 		progress.Tell(cli.Stage{Share: float64(i+1) / float64(len(keys)), Text: "splitting", Done: i == len(keys)-1})
 	}
-	return scatterPrefix(ctx, o, cmd, a, prefix)
+	return scatterPrefix(ctx, o, cmd, a, paced, prefix)
+}
+
+// withoutBounds removes the keys at which a range already starts or ends. A split there would change nothing, but count
+// against an operator's limit.
+func withoutBounds(keys [][]byte, ranges []*pontoonpb.RangeInfo) [][]byte {
+	isBound := map[string]bool{}
+	for _, r := range ranges {
+		isBound[string(r.GetRange().GetStart())] = true
+		isBound[string(r.GetRange().GetEnd())] = true
+	}
+	return slices.DeleteFunc(keys, func(key []byte) bool { return isBound[string(ids.UserKey(key))] })
+}
+
+// limitPause is long enough for an operator to regain several changes, so that few denials are recorded.
+const limitPause = 10 * time.Second
+
+// pacedChanges makes the changes of one command, and waits whenever they exceed an operator's limit.
+type pacedChanges struct {
+	admin pontoonpb.AdminClient
+	out   io.Writer
+	told  bool
+}
+
+func (p *pacedChanges) split(ctx context.Context, r *pontoonpb.RangeSplitRequest) (*pontoonpb.RangeChangeResponse, error) {
+	for {
+		resp, err := p.admin.RangeSplit(ctx, r)
+		if !p.awaitLimit(ctx, err) {
+			return resp, err
+		}
+	}
+}
+
+func (p *pacedChanges) move(ctx context.Context, r *pontoonpb.RangeMoveRequest) (*pontoonpb.RangeChangeResponse, error) {
+	for {
+		resp, err := p.admin.RangeMove(ctx, r)
+		if !p.awaitLimit(ctx, err) {
+			return resp, err
+		}
+	}
+}
+
+// awaitLimit reports whether a call that has ended with err should be repeated. If so, it has waited.
+func (p *pacedChanges) awaitLimit(ctx context.Context, err error) bool {
+	if !errors.Is(err, audit.ErrTooManyChanges) {
+		return false
+	}
+	if !p.told {
+		fmt.Fprintln(p.out, "warning: slowing down to about one change per second, the limit for an operator; the root role has none")
+		p.told = true
+	}
+	return clock.Sleep(ctx, limitPause)
 }
 
 func newRangeScatterCommand() *cobra.Command {
@@ -169,7 +230,8 @@ not those of each prefix.`,
 				if ok, err := o.Agreed(cmd); !ok {
 					return err
 				}
-				return scatterPrefix(ctx, &o, cmd, a, []byte(prefix))
+				paced := &pacedChanges{admin: a, out: cmd.ErrOrStderr()}
+				return scatterPrefix(ctx, &o, cmd, a, paced, []byte(prefix))
 			})
 		},
 	}
@@ -184,8 +246,8 @@ func previewScatter(ctx context.Context, a *cli.Conn, prefix []byte) (*pontoonpb
 }
 
 // scatterPrefix starts the job, waits for it, and reports where the ranges are.
-func scatterPrefix(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, prefix []byte) error {
-	resp, err := a.RangeMove(ctx, &pontoonpb.RangeMoveRequest{ScatterPrefix: prefix})
+func scatterPrefix(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, paced *pacedChanges, prefix []byte) error {
+	resp, err := paced.move(ctx, &pontoonpb.RangeMoveRequest{ScatterPrefix: prefix})
 	if err != nil {
 		return err
 	}
