@@ -168,7 +168,7 @@ func TestKeysSpareSuccessor(t *testing.T) {
 	})
 }
 
-// atOutput calls a function whenever a command prints. It does so first for the preview.
+// atOutput calls a function whenever a command prints, which it does before it writes keys.
 type atOutput func()
 
 func (f atOutput) Write(text []byte) (int, error) {
@@ -177,7 +177,7 @@ func (f atOutput) Write(text []byte) (int, error) {
 }
 
 // TestPlainUserSparesNewTenant: a user who cannot list tenants writes to those that are older than its command, and to
-// no named one that is created after the preview.
+// no named one that is created while it runs.
 func TestPlainUserSparesNewTenant(t *testing.T) {
 	longtest.SlowUnderRace(t)
 	t.Parallel()

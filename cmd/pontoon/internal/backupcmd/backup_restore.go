@@ -174,6 +174,11 @@ func (o *restoreOptions) putBack(
 	} else {
 		c.WarnOfTenantName(ctx, cmd.ErrOrStderr(), o.scope.Prefix, "--tenant")
 	}
+	keys := bulk.Prefix([]byte(o.scope.Prefix))
+	base, err := bulk.CurrentRevision(ctx, c.KV, keys) // first, because reading the backups may be slow
+	if err != nil {
+		return err
+	}
 	span := o.scope.Span()
 	p, err := o.point(cmd, a, span)
 	if err != nil {
@@ -183,8 +188,7 @@ func (o *restoreOptions) putBack(
 		return errors.New("--delete would delete keys that this incomplete backup lacks: remove the flag, or choose a " +
 			"prefix that excludes them")
 	}
-	keys := bulk.Prefix([]byte(o.scope.Prefix))
-	changes, err := o.compare(ctx, cmd, c.KV, keys, backupSource(ctx, a, p, span))
+	changes, err := o.compare(ctx, cmd, c.KV, keys, base, backupSource(ctx, a, p, span))
 	if err != nil {
 		return err
 	}
@@ -234,12 +238,8 @@ func backupSource(ctx context.Context, a *archive.Archive, p *archive.Point, spa
 
 // compare finds the changes that restore a span.
 func (o *restoreOptions) compare(
-	ctx context.Context, cmd *cobra.Command, kv pb.KVClient, span bulk.Span, source bulk.Source,
+	ctx context.Context, cmd *cobra.Command, kv pb.KVClient, span bulk.Span, base int64, source bulk.Source,
 ) (*bulk.Changes, error) {
-	base, err := bulk.CurrentRevision(ctx, kv, span)
-	if err != nil {
-		return nil, err
-	}
 	counter := bulk.NewCounter(cmd.ErrOrStderr(), "compared")
 	defer counter.End()
 	opt := bulk.Options{Span: span, Base: base, Overwrite: true, Extra: bulk.CountExtra, Progress: counter.Tell}
