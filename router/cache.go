@@ -23,8 +23,9 @@ type cache struct {
 	// doubted has the descriptors that were evicted as wrong since the last directory lookup. A local replica that
 	// still reports such a generation may be stale, so it must not refill the cache.
 	doubted map[ids.RangeID]*ids.Descriptor // guarded by mu
-	exposed exposed
-	learned func(*ids.Descriptor) // Config.OnDescriptor
+	// watermarks belong to type exposed. They are here because a range inherits those of the ranges that it replaces.
+	watermarks rangeWatermarks
+	learned    func(*ids.Descriptor) // Config.OnDescriptor
 }
 
 // Route is a cached range descriptor, with a hint about its leader.
@@ -221,7 +222,7 @@ func (c *cache) insertLocked(d *ids.Descriptor) bool {
 		if leader := o.leader.Load(); o.desc.ID == d.ID && Readable(d, ids.NodeID(leader)) {
 			r.leader.Store(leader)
 		}
-		c.exposed.note(ids.Revision(c.exposed.of(o).Load()), r)
+		raise(c.watermarks.of(r), c.watermarks.of(o).Load())
 		c.draft.Delete(tableEntry{start: o.desc.Span.Start})
 	}
 	c.draft.Set(tableEntry{start: d.Span.Start, route: r})

@@ -39,6 +39,7 @@ type Client struct {
 	waiters  waiters
 	requests *requestLog
 	seen     *watermarks
+	exposed  *exposed
 	streams  openStreams
 	confirms *confirmer
 	txns     *txnRouter
@@ -72,6 +73,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	})
 	c.txns, c.multi = &txnRouter{client: c, writers: map[string]int{}}, newMultiClient(c.sender)
 	c.cache, c.seen = newCache(cfg.Node), &watermarks{}
+	c.exposed = &exposed{cache: c.cache, ranges: c.ranges}
 	c.scans.mu.free = runtime.GOMAXPROCS(0)
 	c.cache.learned = cfg.OnDescriptor
 	c.resolver = &resolver{
@@ -86,7 +88,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	gets := &getRunner{
 		self: c.self, ranges: c.ranges, sequencer: c.sequencer, tasks: c.served, disk: c.disk, memory: c.memory,
 		electionTimeout: cfg.ElectionTimeout, timeout: c.timeout,
-		cache: c.cache, leaders: c.leaders, seen: c.seen, requests: c.requests, metrics: c.metrics,
+		exposed: c.exposed, leaders: c.leaders, seen: c.seen, requests: c.requests, metrics: c.metrics,
 	}
 	c.confirms = &confirmer{
 		self: c.self, ranges: c.ranges, sender: c.sender, sequencer: c.sequencer, gets: gets,

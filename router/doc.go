@@ -67,7 +67,7 @@
 //   - Slowness adds no calls, except for occasional checks of followers. A wait is abandoned only if it is much longer
 //     than comparable ones, or after two election timeouts.
 //   - The revision of a response is at least what clients of this node have seen. A serializable read without
-//     quorum is the exception: it only includes what they have seen of its own ranges.
+//     quorum is the exception: it only includes what they have seen of its own keys.
 //
 // # Where to start reading
 //
@@ -82,6 +82,7 @@
 //	followers.go     reads at the followers of other nodes, and the fallback to the leader
 //	cold.go          reads of single keys that wait for the disk; scans.go: scans that wait for a CPU
 //	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads
+//	exposed.go       what clients have seen, for reads without quorum; restart.go keeps it across a restart
 //	rotxn.go         a Txn over several ranges that only reads
 //	forward.go       has the leader of the deciding range coordinate a cross-range Txn or a revocation
 //	hub.go           chooses the coordinator of a Txn; steps.go sends a step to many ranges, one call per node

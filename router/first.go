@@ -80,7 +80,7 @@ func (f *First) answered(b []byte, err error) {
 // Succeeded must be called before the client gets the response to a first attempt, so that later reads include it.
 func (f *First) Succeeded(resp proto.Message) {
 	f.route.confirmLeader(f.asked)
-	f.client.cache.exposed.note(revisionOf(resp), f.route)
+	f.client.exposed.noteWritten(f.mutation, resp)
 }
 
 // Failed says what follows from the error of a first attempt. If retry is true, the attempt had no effect,

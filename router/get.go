@@ -106,7 +106,7 @@ type getRunner struct {
 	timeout         time.Duration // of one client request
 
 	// These record the outcome of a Get for a client of this node.
-	cache    *cache
+	exposed  *exposed
 	leaders  *leaderTracker
 	seen     *watermarks
 	requests *requestLog
@@ -273,7 +273,7 @@ func (g *Get) read(gr *getRunner, claim *rangegroup.Claim) (resp *pb.RangeRespon
 func (g *Get) succeed(gr *getRunner, resp *pb.RangeResponse, t *timing) {
 	raise(&gr.seen.revision, resp.Header.Revision)
 	t.start, t.revision = g.begun, ids.Revision(resp.Header.Revision)
-	gr.cache.exposed.note(t.revision, g.route)
+	gr.exposed.noteRead(g.route, g.span, t.revision, resp)
 	t.on(g.route)
 	gr.requests.finish(g.ctx, t, g.req, nil)
 	g.Done(resp)

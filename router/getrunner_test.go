@@ -37,7 +37,7 @@ func TestGetRunnerSkipsStalledReplica(t *testing.T) {
 		const stalled, healthy = 3, 4
 		gr := &getRunner{
 			ranges: stalledReplicas{stalled: stalled}, tasks: tasks.New(8), electionTimeout: time.Second,
-			cache: newCache(1), seen: &watermarks{}, requests: &requestLog{threshold: time.Hour},
+			exposed: &exposed{cache: newCache(1)}, seen: &watermarks{}, requests: &requestLog{threshold: time.Hour},
 		}
 		defer gr.tasks.Close()
 		begun := time.Now()

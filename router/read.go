@@ -103,7 +103,7 @@ func (c *Client) read(
 	}
 	resp = rd.resp
 	resp.Header = &pb.ResponseHeader{Revision: int64(rd.headerRevision(rd.t.revision))}
-	c.cache.exposed.note(rd.t.revision, rd.routes...)
+	c.exposed.noteRead(rd.routes[0], rd.span, rd.t.revision, resp)
 	c.NoteAnswered(resp.Header.Revision)
 	return resp, rd.limit, nil
 }

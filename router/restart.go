@@ -1,9 +1,11 @@
 package router
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -23,13 +25,16 @@ type savedWatermark struct {
 	Revision ids.Revision `json:"revision"`
 }
 
-// SaveWatermarks encodes what clients have seen of each range, for the next process's RestoreWatermarks. Call it after
+// SaveWatermarks encodes what clients have seen of each span, for the next process's RestoreWatermarks. Call it after
 // the last response, while the replicas are still open.
 func (c *Client) SaveWatermarks() []byte {
 	var marks []savedWatermark
+	for _, e := range c.exposed.unabsorbed() {
+		marks = append(marks, savedWatermark{e.span.Start, e.span.End, e.rev})
+	}
 	c.cache.table.Load().Scan(func(e tableEntry) bool {
 		d := e.route.desc
-		rev := c.cache.exposedIn(d.Span)
+		rev := ids.Revision(c.cache.watermarks.of(e.route).Load())
 		// The claim is lost with this process. It proves that the replica's last write is all that clients can have seen.
 		if st, ok := c.ranges.Status(d.ID); ok && st.Resolved >= rev && st.Descriptor.Span.Covers(d.Span) {
 			rev = min(rev, st.MaxRevision)
@@ -39,6 +44,7 @@ func (c *Client) SaveWatermarks() []byte {
 		}
 		return true
 	})
+	slices.SortFunc(marks, func(a, b savedWatermark) int { return bytes.Compare(a.Start, b.Start) })
 	saved, _ := json.Marshal(marks) // numbers and bytes always marshal
 	return saved
 }
@@ -63,11 +69,11 @@ func (c *Client) RestoreWatermarks(ctx context.Context, saved []byte) error {
 		return fmt.Errorf("failed to decode the saved read watermarks: %w", err)
 	}
 	if n := len(marks); n > 0 {
-		// If this fails, expose applies the watermarks to all ranges, which is only stricter.
+		// Without routes, the watermarks are kept by key, and may be merged. That is only stricter.
 		_, _ = c.resolver.locate(ctx, nil, ids.Span{Start: marks[0].Start, End: marks[n-1].End})
 	}
 	for _, m := range marks {
-		c.cache.expose(min(m.Revision, current), ids.Span{Start: m.Start, End: m.End})
+		c.exposed.note(min(m.Revision, current), ids.Span{Start: m.Start, End: m.End})
 	}
 	return nil
 }

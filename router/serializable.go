@@ -4,13 +4,10 @@ import (
 	"errors"
 	"math"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -70,7 +67,7 @@ func (rd *reader) serializable(attempt int) (*Route, ids.NodeID, error) {
 // state has to include every revision that this node reported before the read.
 //
 // Without quorum, a range cannot prove that it had no writes up to a revision that came from another range. To keep
-// reads available then, the state only has to include what this node reported about these ranges.
+// reads available then, the state only has to include what this node reported about these keys.
 func (rd *reader) recentEnough(rev ids.Revision) bool {
 	switch named := ids.Revision(rd.req.Revision); {
 	case rev == 0:
@@ -82,7 +79,7 @@ func (rd *reader) recentEnough(rev ids.Revision) bool {
 	case named > 0 && named <= rd.reported:
 		return rev >= named
 	}
-	return rd.client.cutOff(rd.span) && rev >= rd.client.cache.exposedIn(rd.span)
+	return rd.client.cutOff(rd.span) && rev >= rd.client.exposed.in(rd.span)
 }
 
 // headerRevision returns the header revision of a read whose claims reach current. A read at a past revision needs no
@@ -110,62 +107,13 @@ func (c *Client) cutOff(span ids.Span) bool {
 // descriptor may be stale, and other nodes may reach the voters.
 func (c *Client) MayLackQuorum(d *ids.Descriptor) bool { return c.breakers.LacksQuorum(d) }
 
-// exposed has, for each range, the greatest revision at which a client of this node has written or read its keys,
-// or received an event of them. Ranges may share a slot, which only makes reads without quorum stricter.
-type exposed struct {
-	slots    [4096]atomic.Int64
-	unrouted atomic.Int64 // for keys whose range was unknown
-}
-
-func (e *exposed) of(r *Route) *atomic.Int64 { return &e.slots[int(r.desc.ID)%len(e.slots)] }
-
-// note records that a client is about to see some ranges at a revision.
-func (e *exposed) note(rev ids.Revision, routes ...*Route) {
-	for _, r := range routes {
-		raise(e.of(r), int64(rev))
-	}
-}
-
-// expose is exposed.note for the ranges of some spans.
-func (c *cache) expose(rev ids.Revision, spans ...ids.Span) {
-	for _, span := range spans {
-		routes, ok := c.locate(make([]*Route, 0, 4), span)
-		if c.exposed.note(rev, routes...); !ok {
-			raise(&c.exposed.unrouted, int64(rev))
-		}
-	}
-}
-
-// exposeWritten records that a client is about to see the keys of a mutation at the revision of its response.
-func (c *cache) exposeWritten(m *Mutation, resp proto.Message) {
-	rev := revisionOf(resp)
-	if m.Kind != pontoonpb.RangeCall_TXN {
-		c.expose(rev, m.Span)
-		return
-	}
-	c.expose(rev, m.Spans.Reads...)
-	c.expose(rev, m.Spans.Writes...)
-}
-
-// exposedIn returns the greatest revision at which a client may have seen a key of a span.
-func (c *cache) exposedIn(span ids.Span) ids.Revision {
-	routes, _ := c.locate(nil, span)
-	rev := c.exposed.unrouted.Load()
-	for _, r := range routes {
-		rev = max(rev, c.exposed.of(r).Load())
-	}
-	return ids.Revision(rev)
-}
-
 // NoteEvent records that watchers of this node are about to get an event. Later reads include it.
-func (c *Client) NoteEvent(key []byte, rev ids.Revision) {
-	c.cache.expose(rev, ids.Span{Start: key, End: key})
-}
+func (c *Client) NoteEvent(key []byte, rev ids.Revision) { c.exposed.noteKey(key, rev) }
 
 // NoteSeen makes later serializable reads of a span include a revision, even without quorum.
 func (c *Client) NoteSeen(span ids.Span, rev ids.Revision) {
 	c.NoteAnswered(int64(rev))
-	c.cache.expose(rev, span)
+	c.exposed.note(rev, span)
 }
 
 // freshen renews the claims of all parts within freshBudget. A claim that cannot be renewed in time is kept.

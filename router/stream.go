@@ -243,7 +243,7 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 		st.fewer = max(1, min(want, int64(rd.limit.keys))/2)
 		return nil, false, nil
 	}
-	st.client.cache.exposed.note(st.at, rd.routes...)
+	st.client.exposed.note(st.at, rd.span)
 	kvs = rd.resp.Kvs
 	if !end && int64(len(kvs)) <= want {
 		st.next.Start = rd.span.End

@@ -83,7 +83,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 	t := timing{start: time.Now()}
 	defer func() {
 		if err == nil {
-			c.cache.exposeWritten(m, resp)
+			c.exposed.noteWritten(m, resp)
 		}
 		c.requests.finish(ctx, &t, m.Op, err)
 	}()

@@ -143,6 +143,53 @@ func TestSerializableReadsWithoutQuorum(t *testing.T) {
 	})
 }
 
+// TestSurvivorServesOtherKeys: a node has acknowledged writes that its replica lacks when it loses its peers. It serves
+// all keys of that range but theirs.
+func TestSurvivorServesOtherKeys(t *testing.T) {
+	for name, lose := range map[string]func(*Cluster, int){"killed": (*Cluster).Kill, "frozen": (*Cluster).Suspend} {
+		t.Run(name, func(t *testing.T) {
+			seeds(t, func(t *testing.T, seed uint64) {
+				const config, put, deleted, inTxn = "config/color", "beat", "deleted", "in-txn"
+				c := newFailoverCluster(t, seed, 3, 3)
+				leader := c.Sequencer()
+				last, other := leader%3+1, (leader+1)%3+1
+				c.Transfer(RangeID(0), leader)
+				for _, key := range []string{config, put, deleted, inTxn} {
+					mustPut(t, c, last, key, "old")
+				}
+				time.Sleep(time.Second)
+
+				c.net.MuteRange(c.Node(leader).id, c.Node(last).id, RangeID(0))
+				kv := c.Node(last).KV()
+				mustPut(t, c, last, put, "new")
+				_, err := kv.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("d"), RangeEnd: []byte("e")})
+				c.must(err)
+				write := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(inTxn), Value: []byte("new")}}
+				_, err = kv.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{{Request: write}}})
+				c.must(err)
+				lose(c, leader)
+				lose(c, other)
+
+				for _, req := range []*pb.RangeRequest{{Key: []byte(config)}, {Key: []byte("config/"), RangeEnd: []byte("config0")}} {
+					req.Serializable = true
+					if got, err := kv.Range(t.Context(), req); len(got.GetKvs()) != 1 {
+						t.Errorf("%v: %v, %v", req, got, err)
+					}
+				}
+				for _, req := range []*pb.RangeRequest{
+					{Key: []byte(put)}, {Key: []byte(deleted)}, {Key: []byte(inTxn)}, {Key: []byte("a"), RangeEnd: []byte("d")},
+				} {
+					req.Serializable = true
+					if got, err := kv.Range(t.Context(), req); err == nil {
+						t.Errorf("%v is served without the node's own write: %v", req, got)
+					}
+				}
+				c.Heal()
+			})
+		})
+	}
+}
+
 // TestTermNeverFalls: once any node has reported a term, no node answers a read with a lower one, whether it has a
 // replica of the placement group or not. Nor does the index in a node's status fall.
 func TestTermNeverFalls(t *testing.T) {
