@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
@@ -55,7 +56,11 @@ var stepsPerSlab = threshold.New("storage.stepsPerSlab", 4, 4)
 
 // defragment takes steps until no span has garbage. Concurrent writes can make garbage faster than that, so it leaves
 // alone the spans that it has cleaned, and takes at most stepsPerSlab steps for each slab.
+//
+// Its first steps are small, because a snapshot of the file system shows only once a step has lost space to it.
 func (r *reclaimer) defragment(ctx context.Context) error {
+	r.defragmenting = true
+	defer func() { r.defragmenting = false }()
 	if err := r.emptyWAL(); err != nil {
 		return err
 	}
@@ -64,21 +69,26 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 		return err
 	}
 	d := demand{ratio: cleanRatio, local: true}
+	before := r.e.measureUsage()
+	live, garbage := s.sum(d.accepts)
+	halvings := probeHalvings
 	var previous *step
 	var incomplete error
 	stepsLeft := stepsPerSlab.Get() * len(s.slabs)
 	for {
+		sp.stepHalvings = max(sp.stepHalvings, halvings)
 		st := s.plan(d, sp)
+		r.retention.guardReserve(&sp, st)
 		finished := false
 		switch {
 		case r.e.Damage.pending():
 			return errAwaitsRepair
-		case st == nil:
-			return errors.Join(incomplete, s.checkFit(d, sp))
-		case stepsLeft == 0:
-			return errGarbageRemains
 		case sp.retained && r.e.FilesRetained():
 			return errFilesRetained
+		case st == nil:
+			return errors.Join(incomplete, s.checkFit(d, sp), r.awaitSpace(ctx, before, live+garbage))
+		case stepsLeft == 0:
+			return errGarbageRemains
 		case sp.retained:
 			if !pause(ctx, probePauseMin) {
 				return ctx.Err()
@@ -100,12 +110,29 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 		}
 		if finished {
 			stepsLeft--
+			halvings = max(halvings-1, 0)
 			previous = st
 			if s.garbageIn(st.keys()) < st.garbage/2 {
 				d.skip = append(d.skip, st.keys())
 			}
 		}
 	}
+}
+
+// awaitSpace returns an error if the files that a defragmentation has replaced keep their space. It judges all steps
+// together, because there may have been too few for the probes to decide. Some file systems free space late.
+func (r *reclaimer) awaitSpace(ctx context.Context, before diskUsage, replacedBytes int64) error {
+	deadline := time.Now().Add(reportedPause)
+	leastBytes := leastGain(r.e.memTableBytes(), true)
+	for r.e.measureUsage().retainedSince(before, replacedBytes, leastBytes) {
+		if time.Now().After(deadline) {
+			return errFilesRetained
+		}
+		if !pause(ctx, probePauseMin) {
+			return ctx.Err()
+		}
+	}
+	return nil
 }
 
 func (s *survey) garbageIn(keys pebble.KeyRange) int64 {

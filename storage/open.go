@@ -241,6 +241,9 @@ func (e *Engine) start(creating bool) error {
 		return err
 	}
 	e.Deletion.reserved.Store(len(deletionReserve) > 0)
+	if err := e.reclaimer.retention.load(e); err != nil {
+		return err
+	}
 	return e.fs.RemoveAll(e.importRoot())
 }
 

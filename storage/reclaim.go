@@ -65,6 +65,7 @@ type reclaimer struct {
 	surveyor       surveyor
 	pause          time.Duration // before the next survey
 	short          bool          // of space, at the last survey
+	defragmenting  bool
 	flushed        time.Time
 	writtenAtFlush uint64
 	last           *step // the previous step in the background
@@ -108,8 +109,8 @@ func (r *reclaimer) follow(room int64) {
 	change := max(room-last, last-room)
 	significant := max(last/roomDrift, leastGain(r.e.memTableBytes(), true))
 	if retention := r.retention.active(); retention != nil {
-		significant = retention.bytes / 2 // their space may have arrived
-		if time.Now().After(retention.probeAt) {
+		significant = retention.Bytes / 2 // their space may have arrived
+		if time.Now().After(retention.ProbeAt) {
 			significant = 0
 		}
 	}
@@ -148,6 +149,7 @@ func (r *reclaimer) next(ctx context.Context) {
 	case <-ctx.Done():
 		return
 	}
+	defer r.retention.save(r.e)
 	r.mu.Lock()
 	d := r.pending
 	r.pending = nil
@@ -190,6 +192,7 @@ func (r *reclaimer) advance(ctx context.Context) error {
 	d := sp.demand()
 	d.skip = append(r.e.Damage.keys(), r.avoided...)
 	st := s.plan(d, sp)
+	r.retention.guardReserve(&sp, st)
 	previous := r.last
 	r.last = nil
 	stalled := sp.blocked() || sp.retained
@@ -281,7 +284,9 @@ func (r *reclaimer) survey(ctx context.Context) (*survey, space, error) {
 	}
 	r.e.Damage.forget(slices.DeleteFunc(repaired, func(name string) bool { return s.obsoleteFiles[name] }))
 	sp := r.e.measureSpace(s)
+	sp.diskMustGain = sp.limitedByDisk || r.defragmenting
 	r.retention.restrict(r.e, &sp)
+	r.retention.save(r.e)
 	if r.e.Damage.pendingBlobs() {
 		s.dropSeparatedGarbage()
 	}
@@ -307,7 +312,7 @@ func (s *survey) dropSeparatedGarbage() {
 
 // take runs a step. It is not finished, without an error, if Pebble did not complete it in time.
 func (r *reclaimer) take(ctx context.Context, st *step, sp space) (finished bool, err error) {
-	if sp.limitedByDisk {
+	if sp.diskMustGain {
 		// A view that still keeps the files of an earlier step will keep these too, so waiting is of no use then.
 		if earlierJudged := r.retention.noteStep(r.e); earlierJudged {
 			defer r.awaitVerdict(ctx)

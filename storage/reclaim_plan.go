@@ -48,6 +48,9 @@ type space struct {
 	// pinned is what will be freed anyway: files that open views keep on the disk, or that running compactions replace.
 	pinned int64
 
+	// diskMustGain is set if steps are of no use unless the disk gains space. While the quota is the limit, the background
+	// work makes room even if it does not.
+	diskMustGain bool
 	// retained forbids steps for now, because the last ones have freed nothing; see retentionDetector.
 	retained bool
 	// probing is set while views keep the files of a step that is to show whether that is still so.

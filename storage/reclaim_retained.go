@@ -1,11 +1,13 @@
 package storage
 
 import (
+	"encoding/json"
 	"errors"
 	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"go.uber.org/zap"
 )
 
 // A snapshot of the file system retains the files that the engine deletes. A rewrite then takes space and frees none,
@@ -14,7 +16,8 @@ import (
 // of a step's files, and with it that check.
 //
 // Another program's writes can look the same, and so can a file system that frees space late. So the reclaimer resumes
-// when others' usage falls, and probes with small steps meanwhile.
+// when others' usage falls, and probes with small steps meanwhile. Each probe loses space if the snapshot is real, so
+// probes leave half of the reserve, and a restart does not make them start over.
 
 const (
 	// The pause before a probe doubles each time.
@@ -26,6 +29,8 @@ const (
 	reportedPause = time.Minute
 	// measureAttempts bounds a measurement on a node that deletes files all the time.
 	measureAttempts = 8
+	// retentionName is the node's value that stores the current retention. Earlier releases ignore it.
+	retentionName = "retained-files"
 )
 
 var errFilesRetained = errors.New("failed to free disk space: deleted files keep theirs; " +
@@ -41,6 +46,15 @@ type diskUsage struct {
 
 // withoutOwn returns the space that would be free without the engine's files. It falls as others' usage grows.
 func (u diskUsage) withoutOwn() int64 { return u.free + u.own }
+
+// retainedSince reports whether files of a total size seem to have kept their space since an earlier measurement. Sizes
+// below leastBytes are lost in the noise.
+func (u diskUsage) retainedSince(before diskUsage, deleted, leastBytes int64) bool {
+	othersGrowth := before.withoutOwn() - u.withoutOwn()
+	// A much larger growth has another cause. And a file system that reports a constant size says nothing.
+	resemblesDeleted := deleted/2 <= othersGrowth && othersGrowth <= 2*deleted
+	return deleted >= leastBytes && resemblesDeleted && u.free < before.free
+}
 
 // measureUsage starts over if a file is deleted meanwhile. That file would count both as the engine's and as free space,
 // and the next measurement would then show it as a growth of others' usage.
@@ -75,19 +89,65 @@ func bytesBelow(fs vfs.FS, dir string) (total int64) {
 
 // A retention describes a series of steps that have freed nothing. It does not change once it is published.
 type retention struct {
-	bytes      int64 // that they have deleted in vain
-	withoutOwn int64 // after the last one
-	halvings   int   // of the next step's size
-	pause      time.Duration
-	probeAt    time.Time
-	idle       bool // no step is due, so it is unknown whether files are still retained
+	Bytes      int64         `json:"bytes"`      // that they have deleted in vain
+	WithoutOwn int64         `json:"withoutOwn"` // after the last one
+	Halvings   int           `json:"halvings"`   // of the next step's size
+	Pause      time.Duration `json:"pause"`
+	ProbeAt    time.Time     `json:"probeAt"`
+	// Confirmed is set by a second such step. A single one may coincide with another program's writes, which must not
+	// stop a nearly full node for good.
+	Confirmed bool `json:"confirmed"`
+	// Idle is set while no step is due, so it is unknown whether files are still retained.
+	Idle bool `json:"idle"`
+}
+
+func (r *retention) postponeProbe() {
+	r.Pause = min(max(2*r.Pause, probePauseMin), probePauseMax)
+	r.ProbeAt = time.Now().Add(r.Pause)
 }
 
 // retentionDetector judges the reclaimer's steps. Only the reclaimer's goroutine changes it.
 type retentionDetector struct {
 	current atomic.Pointer[retention] // nil while steps free space
+	saved   *retention                // what the engine has stored
 	// unjudged is the usage before the oldest step whose effect is still unknown, or nil.
 	unjudged *diskUsage
+}
+
+// load continues with the retention of the last process.
+func (d *retentionDetector) load(e *Engine) error {
+	value, _, err := e.GetNodeValue(retentionName)
+	if err != nil {
+		return err
+	}
+	var r *retention
+	if json.Unmarshal(value, &r) != nil || r == nil {
+		return nil // without a record, the next steps find a snapshot again
+	}
+	// The directory may be on another disk by now, or the clock may have been set back.
+	if latest := time.Now().Add(reportedPause); r.ProbeAt.After(latest) {
+		r.ProbeAt = latest
+	}
+	d.saved = r
+	d.current.Store(r)
+	return nil
+}
+
+// save stores the retention if it has changed.
+func (d *retentionDetector) save(e *Engine) {
+	r := d.current.Load()
+	if r == d.saved {
+		return
+	}
+	value, err := json.Marshal(r)
+	if err == nil {
+		err = e.SetNodeValue(retentionName, value)
+	}
+	if err != nil {
+		e.rare.Warn("failed to record whether deleted files keep their space", zap.Error(err))
+		return
+	}
+	d.saved = r
 }
 
 // noteStep must be called before a step. It reports whether all earlier ones have been judged.
@@ -107,14 +167,10 @@ func (d *retentionDetector) review(e *Engine) bool {
 	return d.unjudged == nil
 }
 
-// judge records the effect of some steps, unless most of their files have yet to be deleted. Deletions of less than
-// leastBytes are lost in the noise.
+// judge records the effect of some steps, unless most of their files have yet to be deleted.
 func (d *retentionDetector) judge(before, after diskUsage, leastBytes int64) (judged bool) {
 	deleted := after.deleted - before.deleted
-	othersGrowth := before.withoutOwn() - after.withoutOwn()
-	// A much larger growth has another cause. And a file system that reports a constant size says nothing.
-	resemblesDeleted := deleted/2 <= othersGrowth && othersGrowth <= 2*deleted
-	retained := deleted >= leastBytes && resemblesDeleted && after.free < before.free
+	retained := after.retainedSince(before, deleted, leastBytes)
 	if undeleted := after.pinned - before.pinned; !retained && undeleted > deleted {
 		return false
 	}
@@ -122,18 +178,18 @@ func (d *retentionDetector) judge(before, after diskUsage, leastBytes int64) (ju
 	var next retention
 	if last := d.current.Load(); last != nil {
 		next = *last
-		next.idle = false
+		next.Idle = false
 	}
 	switch {
 	case retained:
-		next.bytes += deleted
-		next.withoutOwn = after.withoutOwn()
-		next.halvings = probeHalvings
-		next.pause = min(max(2*next.pause, probePauseMin), probePauseMax)
-		next.probeAt = time.Now().Add(next.pause)
+		next.Confirmed = next.Bytes > 0
+		next.Bytes += deleted
+		next.WithoutOwn = after.withoutOwn()
+		next.Halvings = probeHalvings
+		next.postponeProbe()
 		d.current.Store(&next)
-	case next.halvings > 1:
-		next.halvings--
+	case next.Halvings > 1:
+		next.Halvings--
 		d.current.Store(&next)
 	default:
 		d.reset()
@@ -147,14 +203,15 @@ func (d *retentionDetector) reset() { d.current.Store(nil) }
 func (d *retentionDetector) noteIdle() {
 	if r := d.active(); r != nil {
 		next := *r
-		next.idle = true
+		next.Idle = true
+		next.Confirmed = false
 		d.current.Store(&next)
 	}
 }
 
 // active returns the retention that keeps steps from running, or nil.
 func (d *retentionDetector) active() *retention {
-	if r := d.current.Load(); r != nil && !r.idle {
+	if r := d.current.Load(); r != nil && !r.Idle {
 		return r
 	}
 	return nil
@@ -167,19 +224,38 @@ func (d *retentionDetector) restrict(e *Engine, sp *space) {
 	if r == nil {
 		return
 	}
-	spaceArrived := !r.idle && e.measureUsage().withoutOwn()-r.withoutOwn >= r.bytes/2
-	// While the quota is the limit, a rewrite makes room even if the disk gains nothing.
-	if spaceArrived || !sp.limitedByDisk {
+	spaceArrived := !r.Idle && e.measureUsage().withoutOwn()-r.WithoutOwn >= r.Bytes/2
+	if spaceArrived || !sp.diskMustGain {
 		d.reset()
 		return
 	}
-	sp.retained = time.Now().Before(r.probeAt)
+	sp.retained = time.Now().Before(r.ProbeAt)
 	sp.probing = d.unjudged != nil
-	sp.stepHalvings = r.halvings
+	sp.stepHalvings = r.Halvings
+}
+
+// guardReserve forbids a probe that would leave less than half of the reserve, and counts it as one that has failed.
+// st may be nil.
+func (d *retentionDetector) guardReserve(sp *space, st *step) {
+	r := d.active()
+	if r == nil || !r.Confirmed || sp.retained {
+		return
+	}
+	left := sp.free
+	if st != nil {
+		left -= st.touched
+	}
+	if left >= sp.reserve/2 {
+		return
+	}
+	next := *r
+	next.postponeProbe()
+	d.current.Store(&next)
+	sp.retained = true
 }
 
 // FilesRetained reports whether the engine has stopped rewriting its files, because deleting them has long freed no space.
 func (e *Engine) FilesRetained() bool {
 	r := e.reclaimer.retention.active()
-	return r != nil && r.pause >= reportedPause
+	return r != nil && r.Pause >= reportedPause
 }

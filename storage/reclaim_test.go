@@ -26,6 +26,7 @@ import (
 type tightStore struct {
 	t        *testing.T
 	e        *Engine
+	config   Config
 	rnd      *rand.Rand
 	mem      *vfs.MemFS
 	capacity int64        // of the disk; 0: unknown
@@ -57,9 +58,10 @@ func withTightStore(t *testing.T, capacity, quota int64, test func(t *testing.T,
 			}
 			return nil
 		}))
-		s.e = must(Open(Config{
+		s.config = Config{
 			Dir: "data", FS: measured, DiskFree: s.diskFree, QuotaBytes: quota, CacheBytes: 8 << 20, Logger: zap.New(core),
-		}))
+		}
+		s.e = must(Open(s.config))
 		defer func() { check(t, s.e.Close()) }()
 		check(t, s.e.Format.SeparateSmallValues())
 
@@ -74,6 +76,11 @@ func withTightStore(t *testing.T, capacity, quota int64, test func(t *testing.T,
 			t.Errorf("%s: %v", entry.Message, entry.ContextMap())
 		}
 	})
+}
+
+func (s *tightStore) restart() {
+	check(s.t, s.e.Close())
+	s.e = must(Open(s.config))
 }
 
 func (s *tightStore) usedBytes() (used int64) {

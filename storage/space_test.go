@@ -189,7 +189,7 @@ func TestProbeWaitsForView(t *testing.T) {
 				check(t, s.e.Flush())
 				s.follow(time.Minute)
 				s.e.reclaimer.retention.current.Store(&retention{
-					bytes: tightStoreBytes, withoutOwn: tightStoreBytes, halvings: probeHalvings, pause: time.Hour, idle: true,
+					Bytes: tightStoreBytes, WithoutOwn: tightStoreBytes, Halvings: probeHalvings, Pause: time.Hour, Idle: true,
 				})
 				s.deleteKeys(func(key int) bool { return key%2 == 0 })
 				var reader sync.WaitGroup
