@@ -44,7 +44,7 @@ type transaction struct {
 	// expect holds comparisons of single keys. If one of them fails, the request only reads.
 	expect []expected
 	// attachments are the puts that name a lease. absent holds those leases that do not exist, as the
-	// participants of the last attempt reported.
+	// participants of the last attempt reported. It is sorted by ID, and so is attached.
 	attachments []eval.Attachment
 	absent      []int64
 	// attached has the incarnations of the other leases, and pins those that the client may use.

@@ -2,6 +2,7 @@ package txn
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,12 +26,18 @@ import (
 
 // attach notes in each part the leases to which the request may attach the part's keys.
 func (t *transaction) attach(parts []*part) {
+	type partLease struct {
+		part  *part
+		lease int64
+	}
+	positions := map[partLease]int{} // in part.attach
 	for _, at := range t.attachments {
 		p := parts[sort.Search(len(parts)-1, func(i int) bool { return bytes.Compare(at.Key, parts[i].span.End) < 0 })]
 		key := keySpan(at.Key)
-		if i := slices.Index(p.attach, at.Lease); i >= 0 {
+		if i, ok := positions[partLease{p, at.Lease}]; ok {
 			p.leased[i] = ids.Hull(p.leased[i], key)
 		} else {
+			positions[partLease{p, at.Lease}] = len(p.attach)
 			p.attach, p.leased = append(p.attach, at.Lease), append(p.leased, key)
 		}
 	}
@@ -40,25 +47,42 @@ var errLeaseGranted = errors.New("a lease was granted or revoked between two par
 
 // findLeases collects from the participants which leases do not exist. It returns false if they disagree.
 func (a *attempt) findLeases() (agreed bool) {
+	t := a.t
 	var exist []int64
-	a.t.absent, a.t.attached = nil, nil
+	t.absent, t.attached = nil, nil
 	for _, p := range a.parts {
-		a.t.attached = append(a.t.attached, p.reply.GetAttached()...)
+		t.attached = append(t.attached, p.reply.GetAttached()...)
+		absentHere := slices.Sorted(slices.Values(p.reply.NoLease))
 		for _, id := range p.attach {
-			if slices.Contains(p.reply.NoLease, id) {
-				a.t.absent = append(a.t.absent, id)
+			if containsSorted(absentHere, id) {
+				t.absent = append(t.absent, id)
 			} else {
 				exist = append(exist, id)
 			}
 		}
 	}
-	return !slices.ContainsFunc(exist, func(id int64) bool { return slices.Contains(a.t.absent, id) })
+	slices.Sort(t.absent)
+	slices.SortFunc(t.attached, func(a, b *pontoonpb.LeaseName) int { return cmp.Compare(a.Id, b.Id) })
+	return !slices.ContainsFunc(exist, func(id int64) bool { return containsSorted(t.absent, id) })
+}
+
+func containsSorted(leases []int64, id int64) bool {
+	_, found := slices.BinarySearch(leases, id)
+	return found
 }
 
 // leaseExists reports whether a request with the given pins may attach keys to a lease in the current attempt.
 func (t *transaction) leaseExists(id int64, pins leaseowner.Pins) bool {
-	replaced := func(n *pontoonpb.LeaseName) bool { return n.Id == id && !pins.Allows(id, n.Incarnation) }
-	return !slices.Contains(t.absent, id) && !pins.Hides(id) && !slices.ContainsFunc(t.attached, replaced)
+	if containsSorted(t.absent, id) || pins.Hides(id) {
+		return false
+	}
+	i, _ := slices.BinarySearchFunc(t.attached, id, func(n *pontoonpb.LeaseName, id int64) int { return cmp.Compare(n.Id, id) })
+	for ; i < len(t.attached) && t.attached[i].Id == id; i++ {
+		if !pins.Allows(id, t.attached[i].Incarnation) {
+			return false
+		}
+	}
+	return true
 }
 
 func leaseString(id int64) string { return fmt.Sprintf("%016x", uint64(id)) }

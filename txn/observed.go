@@ -189,11 +189,9 @@ func (o *observed) Count(span ids.Span) (n int64, err error) {
 		p := &o.pieces[i]
 		switch {
 		case p.want != pontoonpb.Observe_COUNT:
-			for _, r := range p.records {
-				if span.Contains(r.Key) {
-					n++
-				}
-			}
+			from, _ := p.search(span.Start)
+			to, _ := p.search(span.End)
+			n += int64(to - from)
 		case span.Covers(p.span):
 			n += p.count
 		default:

@@ -1,4 +1,4 @@
-// Package spanindex finds the replicas of a node that may overlap a span, in logarithmic time.
+// Package spanindex finds what overlaps a span in logarithmic time: the replicas of a node, or the spans of a request.
 package spanindex
 
 import (

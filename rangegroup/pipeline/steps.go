@@ -219,21 +219,19 @@ type leaseNames struct {
 	leases *leasestate.Attachments
 	deps   *Deps
 	p      *Proposal
-	named  []int64
+	named  []int64 // with repetitions
 }
 
 // exists is eval.Env.LeaseExists. It assumes that a lease exists unless the request has learned otherwise, so the
 // result only counts if the range is registered with every named lease.
 func (x *leaseNames) exists(id int64) bool {
-	if r := x.p.request; x.deps.Leases == nil || r != nil && slices.Contains(r.Absent(), id) {
+	if r := x.p.request; x.deps.Leases == nil || r != nil && r.Absent(id) {
 		return false
 	}
 	if ctx := x.p.Context; ctx != nil && x.leases.Excludes(leaseowner.PinsOf(ctx), id) {
 		return false
 	}
-	if !slices.Contains(x.named, id) {
-		x.named = append(x.named, id)
-	}
+	x.named = append(x.named, id)
 	return true
 }
 
@@ -248,6 +246,7 @@ func (pl *Pipeline) evaluatePlain(env *eval.Env, names *leaseNames, it *item) (a
 	if len(names.named) == 0 || it.err == eval.ErrUndecided {
 		return true
 	}
+	slices.Sort(names.named)
 	missing, keys := pl.leases.SetIncarnations(it.result.Writes, names.named)
 	if len(missing) > 0 {
 		pl.txns.AwaitLeases(it.p.waitable(), missing, keys)

@@ -174,11 +174,11 @@ func mustMarshal(m proto.Message) []byte {
 }
 
 // SetIncarnations fills in the lease incarnations of a request's writes. named are the leases that the request refers
-// to. It returns those that lack a registration, and the smallest span with all keys that need one.
+// to, in order. It returns those that lack a registration, and the smallest span with all keys that need one.
 func (t *Attachments) SetIncarnations(writes []eval.Write, named []int64) (missing []int64, keys ids.Span) {
 	for i := range writes {
 		w := &writes[i]
-		if w.Version.Tombstone || w.Version.Lease == 0 || !slices.Contains(named, w.Version.Lease) {
+		if _, isNamed := slices.BinarySearch(named, w.Version.Lease); w.Version.Tombstone || w.Version.Lease == 0 || !isNamed {
 			continue
 		}
 		key := ids.Span{Start: w.Key, End: ids.Next(w.Key)}
@@ -187,18 +187,17 @@ func (t *Attachments) SetIncarnations(writes []eval.Write, named []int64) (missi
 			continue
 		}
 		keys = Hull(keys, key)
-		if !slices.Contains(missing, w.Version.Lease) {
-			missing = append(missing, w.Version.Lease)
-		}
+		missing = append(missing, w.Version.Lease)
 	}
 	for _, id := range named {
-		if len(t.of(id)) == 0 && !slices.Contains(missing, id) {
+		if len(t.of(id)) == 0 {
 			// Evaluation assumed that this lease exists. Verify that even if the request failed or wrote no key with
 			// it, because a missing lease would change the response.
 			missing = append(missing, id)
 		}
 	}
-	return missing, keys
+	slices.Sort(missing)
+	return slices.Compact(missing), keys
 }
 
 // Hull returns the smallest span that contains both. a may be the zero span, which is empty.

@@ -15,14 +15,21 @@ type Request struct {
 	Arrived time.Time
 	Handle  any // the queue's own record of the request
 
-	left         int           // registrations that it waits for
-	absent       []int64       // leases that do not exist, according to a lookup that began after it arrived
-	failed       bool          // it was rejected while waiting
-	registration *registration // of an AttachRequest: the registration that it completes
+	left         int            // registrations that it waits for
+	absent       map[int64]bool // leases that do not exist, according to a lookup that began after it arrived
+	failed       bool           // it was rejected while waiting
+	registration *registration  // of an AttachRequest: the registration that it completes
 }
 
-// Absent returns the leases that are known not to exist for this request.
-func (r *Request) Absent() []int64 { return r.absent }
+// Absent reports whether a lease is known not to exist for this request.
+func (r *Request) Absent(lease int64) bool { return r.absent[lease] }
+
+func (r *Request) noteAbsent(lease int64) {
+	if r.absent == nil {
+		r.absent = map[int64]bool{}
+	}
+	r.absent[lease] = true
+}
 
 // IsPrepare reports whether the request is a transaction's Prepare.
 func (r *Request) IsPrepare() bool {

@@ -155,7 +155,7 @@ func (w *Waits) handleResult(q *registration, state pontoonpb.LeaseState, incarn
 		waited, late := q.waiting, q.arrivedLater
 		q.waiting, q.arrivedLater = nil, nil
 		for _, p := range waited {
-			p.absent = append(p.absent, q.id)
+			p.noteAbsent(q.id)
 			w.release(p)
 		}
 		if q.waiting = late; len(late) > 0 {

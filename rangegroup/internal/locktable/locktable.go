@@ -13,6 +13,8 @@ package locktable
 import (
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/spanindex"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -23,6 +25,27 @@ type Lock struct {
 }
 
 func (a Lock) conflicts(b Lock) bool { return (a.Exclusive || b.Exclusive) && a.Span.Overlaps(b.Span) }
+
+// Sorted are locks that can be searched by key in logarithmic time.
+type Sorted struct {
+	locks []Lock
+	byKey spanindex.List
+}
+
+// Sort indexes locks, which must not change afterward.
+func Sort(locks []Lock) *Sorted {
+	return &Sorted{locks: locks, byKey: spanindex.NewList(len(locks), func(i int) ids.Span { return locks[i].Span })}
+}
+
+// Any reports whether a lock overlaps a span, and matches.
+func (s *Sorted) Any(span ids.Span, matches func(Lock) bool) bool {
+	for i := range s.byKey.Overlapping(span) {
+		if matches(s.locks[i]) {
+			return true
+		}
+	}
+	return false
+}
 
 // Party holds locks or waits for them. It is a cross-range transaction or a single-range request.
 type Party struct {
@@ -71,6 +94,7 @@ type Waiter[R any] struct {
 type lockIndex struct {
 	points map[string][]indexed // locks on a single key
 	spans  []indexed
+	locks  int // in both
 }
 
 type indexed struct {
@@ -81,6 +105,7 @@ type indexed struct {
 func (x *lockIndex) empty() bool { return len(x.points) == 0 && len(x.spans) == 0 }
 
 func (x *lockIndex) add(p *Party) {
+	x.locks += len(p.Locks)
 	for _, l := range p.Locks {
 		if !l.Span.Single() {
 			x.spans = append(x.spans, indexed{l, p})
@@ -96,9 +121,12 @@ func (x *lockIndex) add(p *Party) {
 
 func (x *lockIndex) remove(p *Party) {
 	its := func(i indexed) bool { return i.of == p }
+	x.locks -= len(p.Locks)
+	if slices.ContainsFunc(p.Locks, func(l Lock) bool { return !l.Span.Single() }) {
+		x.spans = slices.DeleteFunc(x.spans, its)
+	}
 	for _, l := range p.Locks {
 		if !l.Span.Single() {
-			x.spans = slices.DeleteFunc(x.spans, its)
 			continue
 		}
 		k := string(l.Span.Start)
@@ -109,13 +137,16 @@ func (x *lockIndex) remove(p *Party) {
 		}
 	}
 	if x.empty() {
-		x.points, x.spans = nil, nil // maps never shrink by themselves
+		*x = lockIndex{} // maps never shrink by themselves
 	}
 }
 
 // find calls fn for each rival of p that has a conflicting lock, possibly more than once. It stops and returns false
 // when fn does.
 func (x *lockIndex) find(p *Party, fn func(*Party) bool) bool {
+	if x.worthSorting(p) {
+		return x.findAmongMany(p, fn)
+	}
 	try := func(l Lock, list []indexed) bool {
 		for i := range list {
 			if o := &list[i]; o.conflicts(l) && p.rivals(o.of) && p.collides(l, o) && !fn(o.of) {
@@ -141,6 +172,48 @@ func (x *lockIndex) find(p *Party, fn func(*Party) bool) bool {
 		}
 	}
 	return true
+}
+
+// sortCost is how many comparisons per lock cost about as much as findAmongMany.
+var sortCost = threshold.New("locktable.sortCost", 64, 1)
+
+// worthSorting reports whether find would make too many comparisons. It compares each lock on a span with all locks of the
+// other side, and a nested Txn can have 50,000.
+func (x *lockIndex) worthSorting(p *Party) bool {
+	comparisons := 0
+	for _, l := range p.Locks {
+		if l.Span.Single() {
+			comparisons += len(x.spans)
+		} else {
+			comparisons += x.locks
+		}
+	}
+	return comparisons > sortCost.Get()*(len(p.Locks)+x.locks)
+}
+
+// findAmongMany is find in O(n log n). It sorts the party's locks, and looks up each lock of the index in them.
+func (x *lockIndex) findAmongMany(p *Party, fn func(*Party) bool) bool {
+	all := Sort(p.Locks)
+	exclusive := Sort(slices.DeleteFunc(slices.Clone(p.Locks), func(l Lock) bool { return !l.Exclusive }))
+	try := func(list []indexed) bool {
+		for i := range list {
+			o := &list[i]
+			own := exclusive
+			if o.Exclusive {
+				own = all
+			}
+			if p.rivals(o.of) && own.Any(o.Span, func(l Lock) bool { return p.collides(l, o) }) && !fn(o.of) {
+				return false
+			}
+		}
+		return true
+	}
+	for _, list := range x.points {
+		if !try(list) {
+			return false
+		}
+	}
+	return try(x.spans)
 }
 
 // hits reports whether a rival of p has a lock that conflicts with one of p's.

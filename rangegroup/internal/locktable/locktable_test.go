@@ -2,6 +2,7 @@ package locktable
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -351,6 +352,75 @@ func TestCheck(t *testing.T) {
 		c.change()
 		if got := fmt.Sprint(table.Check(holders, granted)); !strings.Contains(got, c.want) {
 			t.Errorf("case %d: got %s, want %s", i, got, c.want)
+		}
+	}
+}
+
+// TestFindAmongMany: both ways to search the index find the same rivals.
+func TestFindAmongMany(t *testing.T) {
+	for seed := range uint64(500) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		draw := func() *Party {
+			p := &Party{Attempt: ids.Attempt{Seq: rng.Uint64N(6)}, Locks: append(randomLocks(rng), randomLocks(rng)...)}
+			if rng.IntN(4) == 0 {
+				p.Only = span("b", "d")
+			}
+			return p
+		}
+		var x lockIndex
+		for range 5 {
+			x.add(draw())
+		}
+		p := draw()
+		rivals := func(find func(*Party, func(*Party) bool) bool) map[*Party]bool {
+			found := map[*Party]bool{}
+			find(p, func(o *Party) bool {
+				found[o] = true
+				return true
+			})
+			return found
+		}
+		if got, want := rivals(x.findAmongMany), rivals(x.find); x.worthSorting(p) || !maps.Equal(got, want) {
+			t.Fatalf("seed %d: the rivals of %v are %v, want %v", seed, p, got, want)
+		}
+	}
+}
+
+// TestLargePartiesAreSorted: two nested Txns must not be compared lock by lock, unless they lock only single keys.
+func TestLargePartiesAreSorted(t *testing.T) {
+	const locks = 50_000
+	party := func(prefix, end string, n int) *Party {
+		p := &Party{Attempt: ids.Attempt{Seq: uint64(prefix[0])}}
+		for i := range n {
+			key := fmt.Sprint(prefix, i)
+			l := Lock{Span: span(key, ""), Exclusive: true}
+			if end != "" {
+				l.Span = span(key, key+end)
+			}
+			p.Locks = append(p.Locks, l)
+		}
+		return p
+	}
+	for name, c := range map[string]struct {
+		holder, other *Party
+		sorted        bool
+	}{
+		"spans and keys": {party("a", "!", locks), party("b", "", locks), true},
+		"keys and spans": {party("a", "", locks), party("b", "!", locks), true},
+		"only keys":      {party("a", "", locks), party("b", "", locks), false},
+		"few spans":      {party("a", "!", locks), party("b", "!", 3), false},
+	} {
+		var table lockTable
+		table.Hold(c.holder)
+		if sorted := table.held.worthSorting(c.other); sorted != c.sorted {
+			t.Fatalf("%s: sorted is %v", name, sorted)
+		}
+		if table.Blocked(c.other) {
+			t.Errorf("%s: parties with different keys conflict", name)
+		}
+		table.Release(c.holder)
+		if !table.Idle() || table.held.locks != 0 {
+			t.Errorf("%s: %d locks are left", name, table.held.locks)
 		}
 	}
 }

@@ -4,6 +4,7 @@ package overlay
 
 import (
 	"bytes"
+	"maps"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/threshold"
@@ -21,7 +22,18 @@ import (
 type Overlay struct {
 	keys  map[string]*overlaid
 	bytes int
+	order keyOrder // is reset when a key is added or removed
 }
+
+// keyOrder serves the scans of an overlay whose keys do not change. Scans inside transactions are rare, so a pass over
+// all keys is usually cheaper than keeping them sorted for every put. But one nested Txn can have thousands of scans.
+type keyOrder struct {
+	passes int
+	sorted []string // all keys, once there have been passesMax passes
+}
+
+// passesMax is how many passes over the keys cost about as much as sorting them.
+const passesMax = 16
 
 type overlaid struct {
 	version storage.Version
@@ -43,6 +55,7 @@ func (o *Overlay) Set(w *eval.Write, seq int64) {
 		e.version, e.seq = w.Version, seq
 		return
 	}
+	o.order = keyOrder{}
 	o.bytes += len(w.Version.Value) + len(w.Key)
 	o.keys[string(w.Key)] = &overlaid{version: w.Version, seq: seq, incarnation: w.Incarnation}
 }
@@ -60,6 +73,7 @@ func (o *Overlay) Drop(w *eval.Write, seq int64) {
 	if e := o.keys[string(w.Key)]; e != nil && e.seq == seq {
 		o.bytes -= len(e.version.Value) + len(w.Key)
 		delete(o.keys, string(w.Key))
+		o.order = keyOrder{}
 	}
 	if len(o.keys) == 0 {
 		o.keys, o.bytes = nil, 0 // maps never shrink by themselves
@@ -68,6 +82,27 @@ func (o *Overlay) Drop(w *eval.Write, seq int64) {
 
 // Len returns the number of keys.
 func (o *Overlay) Len() int { return len(o.keys) }
+
+// keysIn returns the keys of a span in order. The caller must not modify them.
+func (o *Overlay) keysIn(span ids.Span) (keys []string) {
+	if o.order.passes < passesMax {
+		o.order.passes++
+		for k := range o.keys {
+			if span.Contains([]byte(k)) {
+				keys = append(keys, k)
+			}
+		}
+		slices.Sort(keys)
+		return keys
+	}
+	if o.order.sorted == nil {
+		o.order.sorted = slices.Sorted(maps.Keys(o.keys))
+	}
+	from, _ := slices.BinarySearch(o.order.sorted, string(span.Start))
+	keys = o.order.sorted[from:]
+	n, _ := slices.BinarySearch(keys, string(span.End))
+	return keys[:n]
+}
 
 // Attachments returns the lease that each key has after its last write, at least for the keys in a span.
 func (o *Overlay) Attachments(span ids.Span) leasestate.Pending {
@@ -202,15 +237,7 @@ func (s *State) Scan(span ids.Span, withValue bool, fn func(key []byte, v *stora
 
 // scan is Scan with the caller's limits. If opt.skipped ends it, the keys that fn has seen are incomplete.
 func (s *State) scan(span ids.Span, opt scanOptions, fn func(key []byte, v *storage.Version) bool) error {
-	// The overlay is small, because the pipeline is bounded, and scans inside transactions are rare. Sorting
-	// its keys for each scan is cheaper than keeping it sorted for every put.
-	var pending []string
-	for k := range s.overlay.keys {
-		if span.Contains([]byte(k)) {
-			pending = append(pending, k)
-		}
-	}
-	slices.Sort(pending)
+	pending := s.overlay.keysIn(span)
 	emit := func(k string) bool {
 		e := s.overlay.keys[k]
 		return e.version.Tombstone || fn([]byte(k), &e.version)

@@ -113,3 +113,30 @@ func TestCheckCountsBytes(t *testing.T) {
 		t.Error("a wrong size passes the check")
 	}
 }
+
+// TestManyScansSortOnce counts the passes over the overlay's keys. The sorted keys must follow later changes.
+func TestManyScansSortOnce(t *testing.T) {
+	const keys = 1000
+	var o Overlay
+	write := func(i int) *eval.Write { return &eval.Write{Key: numberedKey(i)} }
+	for i := range keys {
+		o.Set(write(i), 1)
+	}
+	scanAll := func(present func(i int) bool) {
+		t.Helper()
+		for i := range keys + 1 {
+			got := o.keysIn(ids.Span{Start: numberedKey(i), End: numberedKey(i + 1)})
+			if found := len(got) == 1 && got[0] == string(numberedKey(i)); found != present(i) || len(got) > 1 {
+				t.Fatalf("the span of key %d has %q", i, got)
+			}
+		}
+		if o.order.passes > passesMax {
+			t.Errorf("%d scans made %d passes", keys, o.order.passes)
+		}
+	}
+	scanAll(func(i int) bool { return i < keys })
+	o.Set(write(keys), 2)
+	scanAll(func(int) bool { return true })
+	o.Drop(write(keys/2), 1)
+	scanAll(func(i int) bool { return i != keys/2 })
+}

@@ -40,8 +40,7 @@ func leaseLock(id int64, exclusive bool) locktable.Lock {
 func isLeaseLock(l locktable.Lock) bool { return l.Span.Start[0] == ids.SpaceSystem }
 
 func (h *preparedTxn) locksLease(id int64) bool {
-	key := ids.LeaseKey(id)
-	return slices.ContainsFunc(h.Locks, func(l locktable.Lock) bool { return bytes.Equal(l.Span.Start, key) })
+	return h.holds(leaseLock(id, false).Span, isLeaseLock)
 }
 
 // revokedKeys returns the keys that the span lock of a revocation is narrowed to. It returns nil for other
@@ -104,7 +103,7 @@ func (p *Participant) evaluateLeasePart(
 		}
 		switch {
 		case h != nil && h.locksLease(id):
-		case h != nil, !p.Node.HasLeases(), slices.Contains(r.Absent(), id):
+		case h != nil, !p.Node.HasLeases(), r.Absent(id):
 			part.absent = append(part.absent, id)
 			continue
 		case p.Leases.Registered(id, keys) == nil:

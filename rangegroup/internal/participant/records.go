@@ -38,7 +38,8 @@ type preparedTxn struct {
 	since       time.Time    // when this leader first saw it
 	reportedAt  time.Time    // when it was last reported as expired
 	links       links
-	volatile    bool // its locks are not logged; see volatile.go
+	sorted      *locktable.Sorted // its locks, once they have been searched
+	volatile    bool              // its locks are not logged; see volatile.go
 	// cleanup is set once it is decided here, if its locks have to stay until that is applied.
 	cleanup      bool
 	spanDeletion *spanDeletion // its span deletion, if one is in progress
@@ -149,12 +150,18 @@ func (h *preparedTxn) at() []byte {
 	return firstKey(h.Locks)
 }
 
+// holds reports whether one of the attempt's locks overlaps a span, and matches.
+func (h *preparedTxn) holds(span ids.Span, matches func(locktable.Lock) bool) bool {
+	if h.sorted == nil {
+		h.sorted = locktable.Sort(h.Locks)
+	}
+	return h.sorted.Any(span, matches)
+}
+
 // writes reports whether any of the spans overlaps one that the attempt may write.
 func (h *preparedTxn) writes(spans []ids.Span) bool {
-	return slices.ContainsFunc(h.spans, func(own ids.Span) bool {
-		return slices.ContainsFunc(spans, func(s ids.Span) bool {
-			return own.Overlaps(s) && h.Reaches(locktable.Lock{Span: own, Exclusive: true}, s)
-		})
+	return slices.ContainsFunc(spans, func(s ids.Span) bool {
+		return h.holds(s, func(own locktable.Lock) bool { return own.Exclusive && !isLeaseLock(own) && h.Reaches(own, s) })
 	})
 }
 
@@ -164,7 +171,7 @@ func (h *preparedTxn) covers(op *pontoonpb.PrepareRequest) bool {
 		return h.record.Revoke != nil && wire.SpanFromProto(h.record.RevokeSpan).Covers(wire.SpanFromProto(op.RevokeSpan))
 	}
 	return !slices.ContainsFunc(locksFromProto(op.Locks), func(l locktable.Lock) bool {
-		return !slices.ContainsFunc(h.Locks, func(own locktable.Lock) bool { return own.Span.Covers(l.Span) && (own.Exclusive || !l.Exclusive) })
+		return !h.holds(l.Span, func(own locktable.Lock) bool { return own.Span.Covers(l.Span) && (own.Exclusive || !l.Exclusive) })
 	})
 }
 

@@ -1,6 +1,8 @@
 package participant
 
 import (
+	"cmp"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -64,7 +66,9 @@ func plainLocks(op proto.Message) (ls []locktable.Lock) {
 
 // appendLeaseLocks appends the locks of the leases that a request names.
 func appendLeaseLocks(ls []locktable.Lock, op proto.Message) []locktable.Lock {
-	for _, a := range eval.Attachments(op) {
+	attachments := eval.Attachments(op)
+	slices.SortFunc(attachments, func(a, b eval.Attachment) int { return cmp.Compare(a.Lease, b.Lease) })
+	for _, a := range slices.CompactFunc(attachments, func(a, b eval.Attachment) bool { return a.Lease == b.Lease }) {
 		ls = append(ls, leaseLock(a.Lease, false))
 	}
 	return ls

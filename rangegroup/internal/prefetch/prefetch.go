@@ -13,6 +13,7 @@ package prefetch
 
 import (
 	"bytes"
+	"iter"
 	"maps"
 	"slices"
 
@@ -48,8 +49,8 @@ type Table struct {
 	Memory *budget.Broker // nil: no limit
 	Range  ids.RangeID
 
-	keys  map[string]*tracked
-	scans []*scan
+	keys     map[string]*tracked
+	scanning []*Set // those that have scans
 }
 
 // tracked is shared by all reads of a key, so that a write costs the same however many requests wait for it.
@@ -83,7 +84,9 @@ func (t *Table) Fetch(s *Set, gone func() bool, done func()) {
 		}
 		p.tracked.reads++
 	}
-	t.scans = append(t.scans, s.scans...)
+	if len(s.scans) > 0 {
+		t.scanning = append(t.scanning, s)
+	}
 	read := func(i int) {
 		if !gone() {
 			s.read(i)
@@ -99,8 +102,11 @@ func (t *Table) Wrote(key []byte, v *storage.Version) {
 	if k := t.keys[string(key)]; k != nil {
 		t.setWritten(k, clone(v, needValues))
 	}
-	for _, sc := range t.scans {
-		if v.Mod > sc.at || sc.laterErr != nil || !sc.span.Contains(key) {
+	if len(t.scanning) == 0 {
+		return
+	}
+	for sc := range t.scansIn(ids.Span{Start: key, End: ids.Next(key)}) {
+		if v.Mod > sc.at || sc.laterErr != nil {
 			continue
 		}
 		own := clone(v, sc.need)
@@ -110,6 +116,20 @@ func (t *Table) Wrote(key []byte, v *storage.Version) {
 		}
 		if sc.laterErr = sc.reserve(keys, size); sc.laterErr == nil {
 			sc.later[string(key)] = own
+			sc.merged = nil
+		}
+	}
+}
+
+// scansIn yields the scans that overlap a span.
+func (t *Table) scansIn(span ids.Span) iter.Seq[*scan] {
+	return func(yield func(*scan) bool) {
+		for _, s := range t.scanning {
+			for i := range s.scansByKey.Overlapping(span) {
+				if !yield(s.scans[i]) {
+					return
+				}
+			}
 		}
 	}
 }
@@ -121,10 +141,11 @@ func (t *Table) Deleted(span ids.Span, at ids.Revision) {
 			t.setWritten(k, &storage.Version{Mod: at, Tombstone: true})
 		}
 	}
-	for _, sc := range t.scans {
-		if at <= sc.at && sc.span.Overlaps(span) {
+	for sc := range t.scansIn(span) {
+		if at <= sc.at {
 			maps.DeleteFunc(sc.later, func(key string, _ *storage.Version) bool { return span.Contains([]byte(key)) })
 			sc.deleted = append(sc.deleted, span)
+			sc.merged = nil
 		}
 	}
 }
@@ -150,7 +171,7 @@ func (t *Table) forget(s *Set) {
 		t.keys = nil // maps never shrink by themselves
 	}
 	if len(s.scans) > 0 {
-		t.scans = slices.DeleteFunc(t.scans, func(sc *scan) bool { return sc.set == s })
+		t.scanning = slices.DeleteFunc(t.scanning, func(other *Set) bool { return other == s })
 	}
 }
 

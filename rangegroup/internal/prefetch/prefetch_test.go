@@ -176,8 +176,8 @@ func TestCarriedReadsEqualTheEngine(t *testing.T) {
 				}
 			}
 		}
-		if len(w.keys)+len(w.scans) > 0 {
-			t.Fatalf("seed %d: %d keys and %d scans are still tracked", seed, len(w.keys), len(w.scans))
+		if len(w.keys)+len(w.scanning) > 0 {
+			t.Fatalf("seed %d: %d keys and %d sets with scans are still tracked", seed, len(w.keys), len(w.scanning))
 		}
 	}
 }
@@ -242,5 +242,72 @@ func TestChecksFindUnreportedWrite(t *testing.T) {
 		if (point != nil) != stale || (scan != nil) != stale {
 			t.Errorf("revision %d: %v, %v", mod, point, scan)
 		}
+	}
+}
+
+func rangeOp(key, end string) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte(end)}}}
+}
+
+// smallRanges returns a Txn that reads n spans. The i-th has the key "k" and i.
+func smallRanges(n int) *pb.TxnRequest {
+	r := &pb.TxnRequest{}
+	for i := range n {
+		key := fmt.Sprint("k", i)
+		r.Success = append(r.Success, rangeOp(key, key+"!"))
+	}
+	return r
+}
+
+// TestWorkOfManyScans counts what a nested Txn costs for each of its reads, and for each write that is applied meanwhile.
+func TestWorkOfManyScans(t *testing.T) {
+	const n = 5000
+	w, r := newWorld(t), smallRanges(n)
+	s := w.fetch(r, true, func() {})
+	visited := 0
+	for range w.scansIn(ids.UserSpan([]byte("k7"), nil)) {
+		visited++
+	}
+	if len(s.scans) != n || visited != 1 {
+		t.Errorf("a write visits %d of %d scans, want 1 of %d", visited, len(s.scans), n)
+	}
+	s.Release()
+
+	// A wide read serves the others, wherever it is in the request. Its keys are merged with later writes only once.
+	for i := range n {
+		w.write(fmt.Append(nil, "k", i), []byte("old"))
+	}
+	r.Success = append(r.Success, rangeOp("k", "l"))
+	s = w.fetch(r, true, func() {})
+	defer s.Release()
+	if len(s.scans) != 1 {
+		t.Fatalf("%d scans are read, want 1", len(s.scans))
+	}
+	span := ids.UserSpan([]byte("k7"), []byte("k7!"))
+	for _, value := range []string{"new", "newer"} {
+		w.write([]byte("k7"), []byte(value))
+		var got []record
+		if allocations := testing.AllocsPerRun(100, func() { got = s.scans[0].current(span) }); allocations > 0 {
+			t.Errorf("each read makes %v allocations", allocations)
+		}
+		if len(got) != 1 || string(got[0].version.Value) != value {
+			t.Errorf("read %v, want the value %q", got, value)
+		}
+	}
+}
+
+// BenchmarkPlanNestedTxn plans scans, and looks each up. Its time per operation must hardly grow with their number.
+func BenchmarkPlanNestedTxn(b *testing.B) {
+	for _, n := range []int{500, 5000, 50_000} {
+		b.Run(fmt.Sprint(n), func(b *testing.B) {
+			r := smallRanges(n)
+			for b.Loop() {
+				s := Plan(r, true)
+				for _, sc := range s.scans {
+					s.scan(sc.span, sc.at, sc.need)
+				}
+			}
+			b.ReportMetric(float64(b.Elapsed())/float64(b.N*n), "ns/operation")
+		})
 	}
 }

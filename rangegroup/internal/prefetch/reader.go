@@ -114,15 +114,31 @@ func (r *Reader) scanWhileWarm(
 }
 
 // current returns the live keys in a part of the scan, with the changes that were applied since.
-func (sc *scan) current(span ids.Span) (live []record) {
+func (sc *scan) current(span ids.Span) []record {
+	live := sc.records
+	if len(sc.deleted)+len(sc.later) > 0 {
+		if sc.merged == nil {
+			sc.merged = sc.merge()
+		}
+		live = sc.merged
+	}
+	compare := func(rec record, key []byte) int { return bytes.Compare(rec.key, key) }
+	from, _ := slices.BinarySearchFunc(live, span.Start, compare)
+	n, _ := slices.BinarySearchFunc(live[from:], span.End, compare)
+	return live[from : from+n]
+}
+
+// merge returns the records with the changes that were applied since, in key order. The result is not nil.
+func (sc *scan) merge() []record {
+	live := make([]record, 0, len(sc.records))
 	for _, rec := range sc.records {
 		deleted := slices.ContainsFunc(sc.deleted, func(d ids.Span) bool { return d.Contains(rec.key) })
-		if !deleted && sc.later[string(rec.key)] == nil && span.Contains(rec.key) {
+		if !deleted && sc.later[string(rec.key)] == nil {
 			live = append(live, rec)
 		}
 	}
 	for key, v := range sc.later {
-		if !v.Tombstone && span.Contains([]byte(key)) {
+		if !v.Tombstone {
 			live = append(live, record{[]byte(key), v})
 		}
 	}

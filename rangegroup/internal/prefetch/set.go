@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
+	"sort"
 	"sync"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -49,10 +51,11 @@ func needOf(withValue bool) need {
 
 // Set is the reads of one request.
 type Set struct {
-	table    *Table
-	points   []point // sorted by key
-	scans    []*scan
-	complete bool // it has every read that the request can make
+	table      *Table
+	points     []point // sorted by key
+	scans      []*scan // sorted by compareScans; none covers another of the same revision and need
+	scansByKey spanindex.List
+	complete   bool // it has every read that the request can make
 	// optionalBytes, if positive, is the size beyond which a Prepare leaves its scans to the coordinator.
 	optionalBytes int
 
@@ -91,7 +94,8 @@ type scan struct {
 	// Set by the worker: what was applied since the set was registered. The writes are newer than the deletions.
 	deleted  []ids.Span
 	later    map[string]*storage.Version
-	laterErr error // the writes are incomplete
+	laterErr error    // the writes are incomplete
+	merged   []record // the records with those changes; nil if they have to be merged again
 }
 
 type record struct {
@@ -109,7 +113,27 @@ func Plan(op proto.Message, all bool) *Set {
 	}
 	slices.SortFunc(s.points, func(a, b point) int { return cmp.Or(bytes.Compare(a.key, b.key), cmp.Compare(b.need, a.need)) })
 	s.points = slices.CompactFunc(s.points, func(a, b point) bool { return bytes.Equal(a.key, b.key) })
+	s.dropCoveredScans()
+	s.scansByKey = spanindex.NewList(len(s.scans), func(i int) ids.Span { return s.scans[i].span })
 	return s
+}
+
+// compareScans orders scans by revision, need and start. The greater need comes first.
+func compareScans(a, b *scan) int {
+	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(b.need, a.need), bytes.Compare(a.span.Start, b.span.Start))
+}
+
+// dropCoveredScans sorts the scans, and leaves out those that another one can serve.
+func (s *Set) dropCoveredScans() {
+	planned := s.scans
+	// Each scan comes after those that cover it.
+	slices.SortFunc(planned, func(a, b *scan) int { return cmp.Or(compareScans(a, b), bytes.Compare(b.span.End, a.span.End)) })
+	s.scans = nil
+	for _, sc := range planned {
+		if s.scan(sc.span, sc.at, sc.need) == nil {
+			s.scans = append(s.scans, sc)
+		}
+	}
 }
 
 func (s *Set) addOp(op proto.Message, scans, all bool) {
@@ -186,7 +210,7 @@ func (s *Set) addPoint(key []byte, n need) {
 }
 
 func (s *Set) addScan(span ids.Span, at ids.Revision, n need) {
-	if !span.Empty() && s.scan(span, at, n) == nil {
+	if !span.Empty() {
 		s.scans = append(s.scans, &scan{set: s, span: span, at: at, need: n, err: errSkipped, later: map[string]*storage.Version{}})
 	}
 }
@@ -205,8 +229,14 @@ func (s *Set) point(key []byte, n need) *point {
 
 // scan returns a read that covers a span, or nil. The set may be nil.
 func (s *Set) scan(span ids.Span, at ids.Revision, n need) *scan {
-	for i := 0; s != nil && i < len(s.scans); i++ {
-		if sc := s.scans[i]; sc.at == at && sc.need >= n && sc.span.Covers(span) {
+	for ; s != nil && n <= needValues; n++ {
+		// Of the scans that start at or before the span, the last one reaches farthest.
+		wanted := scan{span: span, at: at, need: n}
+		after := sort.Search(len(s.scans), func(i int) bool { return compareScans(s.scans[i], &wanted) > 0 })
+		if after == 0 {
+			continue
+		}
+		if sc := s.scans[after-1]; sc.at == at && sc.need == n && sc.span.Covers(span) {
 			return sc
 		}
 	}
