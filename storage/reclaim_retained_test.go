@@ -118,6 +118,8 @@ func TestRestartsKeepReserve(t *testing.T) {
 func TestOneSuspectStepStopsNothing(t *testing.T) {
 	withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
 		s.addGarbage(everyFifth)
+		s.restart() // which frees the WALs
+		s.follow(time.Minute)
 		s.leaveFree(int64(diskio.Reserve(tightStoreBytes)) * 2 / 5)
 		before := s.e.measureUsage()
 		before.free += tightStoreBytes
