@@ -110,8 +110,11 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 		}
 		if finished {
 			stepsLeft--
-			halvings = max(halvings-1, 0)
-			previous = st
+			if halvings > 0 {
+				halvings-- // a larger step may succeed where this one has not, so it does not count as futile
+			} else {
+				previous = st
+			}
 			if s.garbageIn(st.keys()) < st.garbage/2 {
 				d.skip = append(d.skip, st.keys())
 			}
