@@ -133,10 +133,11 @@ func (d *retentionDetector) load(e *Engine) error {
 	return nil
 }
 
-// save stores the retention if it has changed.
+// save stores the retention if it has changed. It skips the growth of steps, which a restart may safely undo.
 func (d *retentionDetector) save(e *Engine) {
 	r := d.current.Load()
-	if r == d.saved {
+	onlyHalvings := r != nil && d.saved != nil && r.ProbeAt.Equal(d.saved.ProbeAt) && r.Idle == d.saved.Idle
+	if r == d.saved || onlyHalvings {
 		return
 	}
 	value, err := json.Marshal(r)
