@@ -15,7 +15,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -40,7 +39,7 @@ func onSmallDisk(t *testing.T, sets float64, f func(t *testing.T, d *smallDisk))
 			w.current++
 			key := ids.UserKey(fmt.Appendf(nil, "%c/%d", "ab"[i%2], i))
 			value := bytes.Repeat([]byte{byte(i)}, setBytes/16)
-			w.all = append(w.all, &version{Event: kvevent.Event{Key: key, Value: value, Rev: w.current, Create: w.current, Version: 1}})
+			w.all = append(w.all, &version{Key: key, Value: value, Rev: w.current, Create: w.current, Version: 1})
 		}
 		d := &smallDisk{t: t}
 		d.room.Store(int64(sets * setBytes))
