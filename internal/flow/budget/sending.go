@@ -4,9 +4,10 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"slices"
+	"math/bits"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/fairqueue"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 )
 
@@ -60,7 +61,15 @@ type sending struct {
 	overdraft *Response // the one that exceeds the class, or nil
 	senders   map[Party]*sender
 	// responsive has the waiters that may use the bypass lane, because their clients are running.
-	responsive []*waiter
+	responsive fairqueue.Queue[bypassGroup, *waiter]
+}
+
+// bypassGroup identifies waiters that enter the bypass lane in order. Only the first of each group is considered, so that
+// a wake-up does not visit thousands of watchers that have resumed together.
+type bypassGroup struct {
+	sender    *sender
+	cohort    int64
+	sizeClass int // so that a response that is too large for the lane does not hold up much smaller ones
 }
 
 // sender has the responses of a party.
@@ -280,10 +289,12 @@ func (w *waiter) served() bool {
 func (b *Broker) offerBypass(w *waiter) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !w.served() {
-		b.mu.sending.responsive = append(b.mu.sending.responsive, w)
-		b.wakeResponsesLocked()
+	if w.served() {
+		return
 	}
+	group := bypassGroup{sender: w.response.sender, cohort: w.response.cohort, sizeClass: bits.Len64(uint64(w.bytes))}
+	b.mu.sending.responsive.Push(group, &w.bypassEntry, w)
+	b.wakeResponsesLocked()
 }
 
 func (r *Response) leaveLineLocked(w *waiter) {
@@ -293,9 +304,7 @@ func (r *Response) leaveLineLocked(w *waiter) {
 	}
 	b.used[Watches].waiting.Add(-1)
 	r.sender.waiting[r.queue]--
-	if i := slices.Index(b.mu.sending.responsive, w); i >= 0 {
-		b.mu.sending.responsive = slices.Delete(b.mu.sending.responsive, i, i+1)
-	}
+	b.mu.sending.responsive.Remove(&w.bypassEntry)
 }
 
 // reserveLocked ends the wait of a response, with the memory that it has asked for.
@@ -317,20 +326,27 @@ func (b *Broker) wakeResponsesLocked() {
 
 // serveBypassLocked moves waiters to the bypass lane. It reports whether it has moved any.
 func (b *Broker) serveBypassLocked() (moved bool) {
-	all := &b.mu.sending
-	for i := 0; i < len(all.responsive); {
-		w := all.responsive[i]
+	for w := b.nextBypassLocked(); w != nil; w = b.nextBypassLocked() {
 		r := w.response
-		if r.sender.bypassing[r.cohort] || !r.fitsLocked(bypassLane, w.bytes) {
-			i++
-			continue
-		}
 		r.lane = bypassLane
 		r.sender.bypassing[r.cohort] = true
-		r.reserveLocked(w) // removes it from the list
+		r.reserveLocked(w)
 		moved = true
 	}
 	return moved
+}
+
+// nextBypassLocked returns a waiter that may enter the bypass lane now, or nil.
+func (b *Broker) nextBypassLocked() *waiter {
+	for group := range b.mu.sending.responsive.Flows() {
+		w := group.Front()
+		r := w.response
+		cohortIsBusy := r.sender.bypassing[r.cohort]
+		if !cohortIsBusy && r.fitsLocked(bypassLane, w.bytes) {
+			return w
+		}
+	}
+	return nil
 }
 
 // serveLineLocked reserves memory in turns. A queue whose first response does not fit holds up no other.

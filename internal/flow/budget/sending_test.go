@@ -3,6 +3,7 @@ package budget
 import (
 	"context"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -49,7 +50,7 @@ func TestResponses(t *testing.T) {
 				})
 			}
 			streams.Wait()
-			if b.Granted(Watches) != 0 || b.Waiting(Watches) != 0 || len(b.mu.sending.senders)+len(b.mu.sending.responsive) > 0 {
+			if b.Granted(Watches) != 0 || b.Waiting(Watches) != 0 || len(b.mu.sending.senders)+b.mu.sending.responsive.Len() > 0 {
 				t.Fatalf("seed %d: %d bytes are still in use, and %d wait", seed, b.Granted(Watches), b.Waiting(Watches))
 			}
 		})
@@ -156,6 +157,55 @@ func TestBypassLane(t *testing.T) {
 		}
 		expect("in many seconds", 14)
 	})
+}
+
+// TestBypassPassesLargeResponse: a response that is too large for the lane does not hold up its cohort.
+func TestBypassPassesLargeResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := New(256 << 20)
+		flood(t, b, "a", true)
+		enqueue(t, b.NewResponse(Party{User: "a"}, &Handoff{}, true), 20<<20)
+		select {
+		case <-enqueue(t, b.NewResponse(Party{User: "a"}, &Handoff{}, true), 1<<20):
+		default:
+			t.Error("the small response waits")
+		}
+	})
+}
+
+// TestWakeCostIgnoresCohortSize: each release wakes the broker, so a cost per waiter would make a mass replay quadratic.
+func TestWakeCostIgnoresCohortSize(t *testing.T) {
+	wakeCost := func(waiters int) time.Duration {
+		b := New(256 << 20)
+		party := Party{User: "a"}
+		for b.NewResponse(party, &Handoff{}, true).Add(Footprint{Private: 1 << 20}) {
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		var streams sync.WaitGroup
+		defer streams.Wait()
+		defer cancel()
+		requested := time.Now()
+		for range waiters + 1 { // one of them bypasses the line
+			streams.Go(func() { _ = b.NewResponse(party, &Handoff{}, true).Reserve(ctx, 1<<20, requested) })
+		}
+		for b.Waiting(Watches) < waiters {
+			runtime.Gosched()
+		}
+		fastest := time.Hour // the minimum is not affected by a busy machine
+		for range 1000 {
+			began := time.Now()
+			for range 10 {
+				b.wake()
+			}
+			fastest = min(fastest, time.Since(began))
+			runtime.Gosched()
+		}
+		return fastest
+	}
+	few, many := wakeCost(4), wakeCost(4000)
+	if many > 10*max(few, time.Microsecond) {
+		t.Errorf("waking takes %v with few waiters, and %v with many", few, many)
+	}
 }
 
 // TestResponsesLeaveRoomForWrites: their memory shrinks while other classes hold much, and returns when those are done.

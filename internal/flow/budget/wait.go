@@ -15,7 +15,8 @@ type waiter struct {
 	since time.Time
 	done  chan struct{}
 
-	response *Response // gets the memory instead of grant, in the class Watches
+	response    *Response // gets the memory instead of grant, in the class Watches
+	bypassEntry fairqueue.Entry[bypassGroup, *waiter]
 
 	entry  fairqueue.Entry[*queue, *waiter]
 	client *client
