@@ -50,10 +50,9 @@ func (w *rangeWatermarks) of(r *Route) *atomic.Int64 { return &w[int(r.desc.ID)%
 
 // note records that a client is about to see some spans at a revision. Their bytes must not change afterward.
 func (x *exposed) note(rev ids.Revision, spans ...ids.Span) {
+	a := absorber{x: x}
 	for _, span := range spans {
-		if rest := x.absorb(span, rev); !rest.Empty() {
-			x.add(rest, rev)
-		}
+		x.add(a.absorb(span, rev), rev)
 	}
 }
 
@@ -66,6 +65,16 @@ func (x *exposed) noteWritten(m *Mutation, resp proto.Message) {
 	}
 	x.note(rev, m.Spans.Reads...)
 	x.note(rev, m.Spans.Writes...)
+}
+
+// noteForwarded is noteWritten for a write that another node has led. The local replica rarely has it yet, so the lookups
+// are left to the next sweep, which shares them among many writes.
+func (x *exposed) noteForwarded(m *Mutation, resp proto.Message) {
+	if m.Kind == pontoonpb.RangeCall_TXN {
+		x.noteWritten(m, resp) // its spans share a lookup already
+		return
+	}
+	x.add(m.Span, revisionOf(resp))
 }
 
 // noteRead records a read at a revision. first is the range in which its span begins.
@@ -92,32 +101,69 @@ func (x *exposed) noteKey(key []byte, rev ids.Revision) {
 // raiseWatermark records a revision for a whole range, unless the local replica cannot serve it yet. It reports whether
 // the watermark has reached the revision.
 func (x *exposed) raiseWatermark(r *Route, rev ids.Revision) bool {
-	watermark := x.cache.watermarks.of(r)
+	a := absorber{x: x, route: r}
+	return a.raiseWatermark(rev)
+}
+
+// An absorber moves a series of revisions to the watermarks. It reuses the last route and its claim, because a lookup for
+// each would prolong a sweep, for which writes wait.
+type absorber struct {
+	x        *exposed
+	table    *table // that route comes from
+	route    *Route
+	claimed  bool         // the local replica of route has been asked
+	servable ids.Revision // by that replica, if claimed
+}
+
+// seek moves to the range of a key, and reports whether that range is known.
+func (a *absorber) seek(key []byte) bool {
+	table := a.x.cache.table.Load()
+	// A route of an older table may have been replaced, and its successors inherit its watermark only once.
+	reusable := table == a.table && a.route != nil && a.route.desc.Span.Contains(key)
+	if !reusable {
+		*a = absorber{x: a.x, table: table, route: routeAt(table, key)}
+	}
+	return a.route != nil
+}
+
+// raiseWatermark is exposed.raiseWatermark for the current range.
+func (a *absorber) raiseWatermark(rev ids.Revision) bool {
+	watermark := a.x.cache.watermarks.of(a.route)
 	if int64(rev) <= watermark.Load() {
 		return true
 	}
-	if r.local {
-		if claim, ok := x.ranges.LocalClaim(r.desc.ID); !ok || claim.Revision < rev {
-			return false
-		}
+	if a.route.local && !a.canServe(rev) {
+		return false
 	}
 	raise(watermark, int64(rev))
 	return true
 }
 
+func (a *absorber) canServe(rev ids.Revision) bool {
+	if !a.claimed {
+		a.claimed = true
+		if claim, ok := a.x.ranges.LocalClaim(a.route.desc.ID); ok {
+			a.servable = claim.Revision
+		}
+	}
+	return rev <= a.servable
+}
+
 // absorb raises the watermarks of a span's ranges in key order, as far as it can. It returns the rest of the span.
-func (x *exposed) absorb(span ids.Span, rev ids.Revision) (rest ids.Span) {
+func (a *absorber) absorb(span ids.Span, rev ids.Revision) (rest ids.Span) {
 	for !span.Empty() {
-		r := x.cache.lookup(span.Start)
-		if r == nil || !x.raiseWatermark(r, rev) {
+		if !a.seek(span.Start) || !a.raiseWatermark(rev) {
 			break
 		}
-		span.Start = r.desc.Span.End
+		span.Start = a.route.desc.Span.End
 	}
 	return span
 }
 
 func (x *exposed) add(span ids.Span, rev ids.Revision) {
+	if span.Empty() {
+		return
+	}
 	e := exposure{span: withShortBounds(span), rev: rev}
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -145,9 +191,10 @@ func withShortBounds(s ids.Span) ids.Span {
 
 // sweepLocked moves to the watermarks what the replicas have caught up with, and bounds the rest.
 func (x *exposed) sweepLocked() {
+	a := absorber{x: x}
 	for i := range x.ahead {
 		e := &x.ahead[i]
-		e.span = x.absorb(e.span, e.rev)
+		e.span = a.absorb(e.span, e.rev)
 	}
 	x.ahead = slices.DeleteFunc(x.ahead, func(e exposure) bool { return e.span.Empty() })
 	if len(x.ahead) > exposuresMax {

@@ -92,6 +92,55 @@ func TestExposedDropsWhatReplicasHave(t *testing.T) {
 	}
 }
 
+// countedClaims counts the calls of LocalClaim.
+type countedClaims struct {
+	Ranges
+	calls int
+}
+
+func (c *countedClaims) LocalClaim(id ids.RangeID) (rangegroup.Claim, bool) {
+	c.calls++
+	return c.Ranges.LocalClaim(id)
+}
+
+// Puts through a follower are recorded, and share the lookups of its claim, however far it lags.
+func TestForwardedPutsShareClaims(t *testing.T) {
+	const puts = 4 * exposuresMax
+	for _, lag := range []ids.Revision{1, puts} {
+		x, claims := newExposed()
+		counted := &countedClaims{Ranges: x.ranges}
+		x.ranges = counted
+		client := &Client{self: 1, exposed: x}
+		for rev := ids.Revision(2); rev < puts; rev++ {
+			claims[leftRange] = max(rev-lag, 1)
+			span := spanOfKey(fmt.Sprint("k", rev))
+			first := First{client: client, mutation: &Mutation{Span: span}, route: x.cache.lookup(span.Start), asked: 2}
+			first.Succeeded(&pb.PutResponse{Header: &pb.ResponseHeader{Revision: int64(rev)}})
+			if rev%100 == 0 && x.in(span) < rev { // each check reads the whole list
+				t.Fatalf("lag %d: the put at revision %d is not recorded", lag, rev)
+			}
+		}
+		if counted.calls > 2*puts/sweepMin {
+			t.Errorf("lag %d: %d puts have asked for the claim %d times", lag, puts, counted.calls)
+		}
+	}
+}
+
+// A split during a sweep must not leave the new range without the revisions that are absorbed after it.
+func TestAbsorberFollowsSplit(t *testing.T) {
+	x, claims := newExposed()
+	const newRange = rightRange + 1
+	claims[leftRange] = 9
+	claims[newRange] = 9
+	a := absorber{x: x}
+	a.absorb(spanOfKey("g"), 2)
+	x.cache.learn([]*ids.Descriptor{localRange(leftRange, 2, "", "f"), localRange(newRange, 2, "f", "m")})
+	a.absorb(spanOfKey("g"), 3)
+	if rev := x.in(spanOfKey("g")); rev != 3 {
+		t.Errorf("the key needs revision %d, want 3", rev)
+	}
+}
+
 // A get shows only its key's last change, unless the key is absent: it may have been deleted at any time.
 func TestExposedByGet(t *testing.T) {
 	x, _ := newExposed()

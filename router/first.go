@@ -80,6 +80,10 @@ func (f *First) answered(b []byte, err error) {
 // Succeeded must be called before the client gets the response to a first attempt, so that later reads include it.
 func (f *First) Succeeded(resp proto.Message) {
 	f.route.confirmLeader(f.asked)
+	if throughFollower := f.route.local && f.asked != f.client.self; throughFollower {
+		f.client.exposed.noteForwarded(f.mutation, resp)
+		return
+	}
 	f.client.exposed.noteWritten(f.mutation, resp)
 }
 
