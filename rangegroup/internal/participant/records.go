@@ -158,9 +158,10 @@ func (h *preparedTxn) holds(span ids.Span, matches func(locktable.Lock) bool) bo
 	return h.sorted.Any(span, matches)
 }
 
-// writes reports whether any of the spans overlaps one that the attempt may write.
+// writes reports whether any of the spans overlaps one that the attempt may write. A volatile attempt has locks, but no
+// spans that readers must wait for.
 func (h *preparedTxn) writes(spans []ids.Span) bool {
-	return slices.ContainsFunc(spans, func(s ids.Span) bool {
+	return len(h.spans) > 0 && slices.ContainsFunc(spans, func(s ids.Span) bool {
 		return h.holds(s, func(own locktable.Lock) bool { return own.Exclusive && !isLeaseLock(own) && h.Reaches(own, s) })
 	})
 }

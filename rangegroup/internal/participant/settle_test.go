@@ -81,3 +81,18 @@ func TestOverdueLocksAreExact(t *testing.T) {
 		t.Errorf("%d of 1000 overdue locks are listed exactly", len(exact))
 	}
 }
+
+// TestReadersPassVolatileLocks: the writes of such an attempt get their revision in the pipeline, as a put does.
+func TestReadersPassVolatileLocks(t *testing.T) {
+	span := ids.UserSpan([]byte("k"), nil)
+	for _, volatile := range []bool{false, true} {
+		lock := lockToProto(locktable.Lock{Span: span, Exclusive: true})
+		h := newPrepared(&pontoonpb.PreparedRecord{Locks: []*pontoonpb.TxnLock{lock}}, time.Now())
+		if volatile {
+			newWorld(t).load().makeVolatile(&Step{prepares: h}, span.Start)
+		}
+		if waits := h.writes([]ids.Span{span}); waits == volatile {
+			t.Errorf("volatile: %v, and a reader waits: %v", volatile, waits)
+		}
+	}
+}
