@@ -64,6 +64,9 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 	if err := r.emptyWAL(); err != nil {
 		return err
 	}
+	// The operator may know that an earlier verdict is wrong, so the request gets a probe of its own.
+	began := time.Now()
+	r.retention.endPause()
 	s, sp, err := r.survey(ctx)
 	if err != nil {
 		return err
@@ -78,7 +81,7 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 	for {
 		sp.stepHalvings = max(sp.stepHalvings, halvings)
 		st := s.plan(d, sp)
-		r.retention.guardReserve(&sp, st)
+		r.retention.guardReserve(&sp, st, began)
 		finished := false
 		switch {
 		case r.e.Damage.pending():

@@ -192,7 +192,7 @@ func (r *reclaimer) advance(ctx context.Context) error {
 	d := sp.demand()
 	d.skip = append(r.e.Damage.keys(), r.avoided...)
 	st := s.plan(d, sp)
-	r.retention.guardReserve(&sp, st)
+	r.retention.guardReserve(&sp, st, time.Now().Add(-probePauseMax))
 	previous := r.last
 	r.last = nil
 	stalled := sp.blocked() || sp.retained

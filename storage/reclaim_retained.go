@@ -17,7 +17,8 @@ import (
 //
 // Another program's writes can look the same, and so can a file system that frees space late. So the reclaimer resumes
 // when others' usage falls, and probes with small steps meanwhile. Each probe loses space if the snapshot is real, so
-// probes leave half of the reserve, and a restart does not make them start over.
+// probes leave half of the reserve, and a restart does not make them start over. A wrong verdict must not last forever, so
+// one probe a day, and one for each defragmentation, may take more of the reserve.
 
 const (
 	// The pause before a probe doubles each time.
@@ -54,6 +55,13 @@ func (u diskUsage) retainedSince(before diskUsage, deleted, leastBytes int64) bo
 	// A much larger growth has another cause. And a file system that reports a constant size says nothing.
 	resemblesDeleted := deleted/2 <= othersGrowth && othersGrowth <= 2*deleted
 	return deleted >= leastBytes && resemblesDeleted && u.free < before.free
+}
+
+// freedSince reports whether files have been deleted since an earlier measurement, and most of their space has arrived.
+func (u diskUsage) freedSince(before diskUsage) bool {
+	deleted := u.deleted - before.deleted
+	othersGrowth := before.withoutOwn() - u.withoutOwn()
+	return deleted > 0 && othersGrowth < deleted/2
 }
 
 // measureUsage starts over if a file is deleted meanwhile. That file would count both as the engine's and as free space,
@@ -94,8 +102,10 @@ type retention struct {
 	Halvings   int           `json:"halvings"`   // of the next step's size
 	Pause      time.Duration `json:"pause"`
 	ProbeAt    time.Time     `json:"probeAt"`
-	// Confirmed is set by a second such step. A single one may coincide with another program's writes, which must not
-	// stop a nearly full node for good.
+	// JudgedAt is the time of the last such step. Unlike the pauses, a restart does not shorten the time since then.
+	JudgedAt time.Time `json:"judgedAt"`
+	// Confirmed is set by two such steps in a row, until one frees space. A single one may coincide with another program's
+	// writes, which must not stop a nearly full node.
 	Confirmed bool `json:"confirmed"`
 	// Idle is set while no step is due, so it is unknown whether files are still retained.
 	Idle bool `json:"idle"`
@@ -128,6 +138,9 @@ func (d *retentionDetector) load(e *Engine) error {
 	if latest := time.Now().Add(reportedPause); r.ProbeAt.After(latest) {
 		r.ProbeAt = latest
 	}
+	if now := time.Now(); r.JudgedAt.After(now) {
+		r.JudgedAt = now
+	}
 	d.saved = r
 	d.current.Store(r)
 	return nil
@@ -136,7 +149,8 @@ func (d *retentionDetector) load(e *Engine) error {
 // save stores the retention if it has changed. It skips the growth of steps, which a restart may safely undo.
 func (d *retentionDetector) save(e *Engine) {
 	r := d.current.Load()
-	onlyHalvings := r != nil && d.saved != nil && r.ProbeAt.Equal(d.saved.ProbeAt) && r.Idle == d.saved.Idle
+	samePause := r != nil && d.saved != nil && r.ProbeAt.Equal(d.saved.ProbeAt)
+	onlyHalvings := samePause && r.Idle == d.saved.Idle && r.Confirmed == d.saved.Confirmed
 	if r == d.saved || onlyHalvings {
 		return
 	}
@@ -177,13 +191,16 @@ func (d *retentionDetector) judge(before, after diskUsage, leastBytes int64) (ju
 	}
 
 	var next retention
-	if last := d.current.Load(); last != nil {
+	last := d.current.Load()
+	if last != nil {
 		next = *last
 		next.Idle = false
 	}
 	switch {
 	case retained:
-		next.Confirmed = next.Bytes > 0
+		secondInARow := last != nil && !last.Idle && last.Halvings == probeHalvings
+		next.Confirmed = next.Confirmed || secondInARow
+		next.JudgedAt = time.Now()
 		next.Bytes += deleted
 		next.WithoutOwn = after.withoutOwn()
 		next.Halvings = probeHalvings
@@ -191,6 +208,9 @@ func (d *retentionDetector) judge(before, after diskUsage, leastBytes int64) (ju
 		d.current.Store(&next)
 	case next.Halvings > 1:
 		next.Halvings--
+		if after.freedSince(before) {
+			next.Confirmed = false
+		}
 		d.current.Store(&next)
 	default:
 		d.reset()
@@ -206,6 +226,15 @@ func (d *retentionDetector) noteIdle() {
 		next := *r
 		next.Idle = true
 		next.Confirmed = false
+		d.current.Store(&next)
+	}
+}
+
+// endPause makes a probe due at once.
+func (d *retentionDetector) endPause() {
+	if r := d.active(); r != nil {
+		next := *r
+		next.ProbeAt = time.Now()
 		d.current.Store(&next)
 	}
 }
@@ -236,10 +265,13 @@ func (d *retentionDetector) restrict(e *Engine, sp *space) {
 }
 
 // guardReserve forbids a probe that would leave less than half of the reserve, and counts it as one that has failed.
-// st may be nil.
-func (d *retentionDetector) guardReserve(sp *space, st *step) {
+// It allows the probe if the last verdict is from before staleBefore, because nothing else could correct that. st may be nil.
+func (d *retentionDetector) guardReserve(sp *space, st *step, staleBefore time.Time) {
 	r := d.active()
 	if r == nil || !r.Confirmed || sp.retained {
+		return
+	}
+	if r.JudgedAt.Before(staleBefore) {
 		return
 	}
 	left := sp.free

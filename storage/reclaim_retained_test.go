@@ -104,6 +104,16 @@ func TestRestartsKeepReserve(t *testing.T) {
 			t.Errorf("%d KiB are left of a reserve of %d KiB", free>>10, reserve>>10)
 		}
 
+		// Each restart shortens the pause, so it reaches its maximum long before a day has passed.
+		left := s.free()
+		for range 20 {
+			s.restart()
+			s.follow(reportedPause + time.Second)
+		}
+		if lost := left - s.free(); lost > reserve/10 {
+			t.Errorf("further restarts have taken %d KiB", lost>>10)
+		}
+
 		removeSnapshot()
 		s.restart()
 		s.follow(10 * time.Second)
@@ -113,24 +123,89 @@ func TestRestartsKeepReserve(t *testing.T) {
 	})
 }
 
-// TestOneSuspectStepStopsNothing: another program has taken most of the reserve, and its last write has coincided with a
-// step. The node must still free its garbage.
+// judgeStep makes the detector judge a made-up step, during which others' usage has grown by as much as it deleted, or not
+// at all.
+func judgeStep(d *retentionDetector, after diskUsage, suspect bool) {
+	before := after
+	before.deleted -= tightStoreBytes
+	if suspect {
+		before.free += tightStoreBytes
+	}
+	d.judge(before, after, 0)
+}
+
+// crowdOut lets another program take most of the reserve of a node with garbage. Its writes coincide with some steps.
+func (s *tightStore) crowdOut(suspectSteps int) {
+	s.addGarbage(everyFifth)
+	s.restart() // which frees the WALs
+	s.follow(time.Minute)
+	s.leaveFree(int64(diskio.Reserve(tightStoreBytes)) * 2 / 5)
+	for range suspectSteps {
+		judgeStep(&s.e.reclaimer.retention, s.e.measureUsage(), true)
+	}
+	if s.e.reclaimer.retention.active() == nil {
+		s.t.Fatal("no step is suspect")
+	}
+}
+
+func (s *tightStore) checkResumed() {
+	s.t.Helper()
+	if !s.canResume() {
+		s.t.Errorf("%d KiB are free, and %d KiB of values take %d KiB", s.free()>>10, s.live>>10, s.e.DataBytes()>>10)
+	}
+}
+
+// TestOneSuspectStepStopsNothing: the node must still free its garbage, without delay.
 func TestOneSuspectStepStopsNothing(t *testing.T) {
 	withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
-		s.addGarbage(everyFifth)
-		s.restart() // which frees the WALs
+		s.crowdOut(1)
 		s.follow(time.Minute)
-		s.leaveFree(int64(diskio.Reserve(tightStoreBytes)) * 2 / 5)
-		before := s.e.measureUsage()
-		before.free += tightStoreBytes
-		before.deleted -= tightStoreBytes
-		s.e.reclaimer.retention.judge(before, s.e.measureUsage(), 0)
-		if s.e.reclaimer.retention.active() == nil {
-			t.Fatal("the step is not suspect")
-		}
-		s.follow(time.Minute)
-		if !s.canResume() {
-			t.Errorf("%d KiB are free, and %d KiB of values take %d KiB", s.free()>>10, s.live>>10, s.e.DataBytes()>>10)
-		}
+		s.checkResumed()
 	})
+}
+
+// followHours is follow for a long time.
+func (s *tightStore) followHours(hours int) {
+	for range hours {
+		time.Sleep(time.Hour)
+		s.follow(time.Second)
+	}
+}
+
+// TestWrongVerdictEnds: two suspect steps stop the node, but only until a defragmentation, or the daily probe.
+func TestWrongVerdictEnds(t *testing.T) {
+	for name, remedy := range map[string]func(s *tightStore){
+		"defragmentation": (*tightStore).defragment,
+		"time":            func(s *tightStore) { s.followHours(48) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
+				s.crowdOut(2)
+				s.follow(3 * time.Minute)
+				s.restart()
+				if !s.e.FilesRetained() {
+					t.Fatal("the node has not stopped")
+				}
+				remedy(s)
+				s.checkResumed()
+			})
+		})
+	}
+}
+
+func TestConfirmationNeedsTwoStepsInARow(t *testing.T) {
+	// The events are a suspect step, a step that frees space, and idleness.
+	for events, want := range map[string]bool{"s": false, "ss": true, "sfs": false, "sis": false, "ssf": false, "sfss": true} {
+		var d retentionDetector
+		for _, event := range events {
+			if event == 'i' {
+				d.noteIdle()
+			} else {
+				judgeStep(&d, diskUsage{}, event == 's')
+			}
+		}
+		if got := d.active().Confirmed; got != want {
+			t.Errorf("after %q: confirmed is %v", events, got)
+		}
+	}
 }
