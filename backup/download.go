@@ -110,17 +110,20 @@ func (d *download) abortLocked(reason error) {
 type occupancy struct {
 	kept    []*download // of the slot; the caller must drop them
 	memory  int         // of the slot
-	onDisk  bool        // any slot has files
+	onDisk  bool        // downloads that are worth waiting for have files
 	changed <-chan struct{}
 }
 
-// makeRoom claims the kept snapshots of a slot, and describes the downloads.
-func (ds *downloads) makeRoom(in *slot) occupancy {
+// makeRoom claims the kept snapshots of a slot, and describes the downloads. The files of other slots count only if
+// awaitsAll is set.
+func (ds *downloads) makeRoom(in *slot, awaitsAll bool) occupancy {
 	ds.mu.Lock()
 	defer ds.mu.Unlock()
 	others := occupancy{changed: ds.changed}
 	for _, d := range ds.all {
-		others.onDisk = others.onDisk || d.onDisk
+		if d.onDisk && (awaitsAll || d.slot == in) {
+			others.onDisk = true
+		}
 		if d.slot != in {
 			continue
 		}
@@ -144,9 +147,22 @@ func (s *Service) spaceBesideDownloads() (free, data int64) {
 	return free - headroom/keptDivisor, data
 }
 
+// spaceFor returns the function that limits the files of a new snapshot. While an operator waits for disk space, an export
+// gets none, because overlapping exports could keep the operator waiting forever.
+func (s *Service) spaceFor(in *slot) func() (free, data int64) {
+	if in == s.saving || s.operatorsAwaitingDisk.Load() == 0 {
+		return s.spaceBesideDownloads
+	}
+	return func() (free, data int64) {
+		_, data = s.space()
+		return 0, data
+	}
+}
+
 // whenRoom calls attempt in a slot's turn, once the slot's downloads leave memory for another one. If attempt lacks disk
 // space, it is repeated for as long as downloads have any. The slot's kept snapshots are dropped first.
 func (s *Service) whenRoom(ctx context.Context, in *slot, o *Options, attempt func(*turn) error) error {
+	awaitsDisk := false
 	for {
 		if in.taken() {
 			s.explainWait(o, waitsForTurn)
@@ -154,6 +170,11 @@ func (s *Service) whenRoom(ctx context.Context, in *slot, o *Options, attempt fu
 		reason, changed, err := s.tryTurn(ctx, in, attempt)
 		if reason == "" {
 			return err
+		}
+		if reason == waitsForDisk && in == s.saving && !awaitsDisk {
+			awaitsDisk = true
+			s.operatorsAwaitingDisk.Add(1)
+			defer s.operatorsAwaitingDisk.Add(-1) // only after the last attempt, or an export could take the space first
 		}
 		s.explainWait(o, reason)
 		in.waiting.Add(1)
@@ -175,8 +196,10 @@ func (s *Service) tryTurn(ctx context.Context, in *slot, attempt func(*turn) err
 	if err := own.take(ctx); err != nil {
 		return "", nil, err
 	}
-	others := s.downloads.makeRoom(in)
-	for ; len(others.kept) > 0; others = s.downloads.makeRoom(in) {
+	// An export fails rather than wait for an operator's download, which may pause for any time, and which it must not end.
+	awaitsAll := in == s.saving
+	others := s.downloads.makeRoom(in, awaitsAll)
+	for ; len(others.kept) > 0; others = s.downloads.makeRoom(in, awaitsAll) {
 		for _, d := range others.kept {
 			s.drop(d)
 		}

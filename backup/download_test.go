@@ -117,9 +117,22 @@ func (r *reader) finish(how error) error {
 	return <-r.result
 }
 
+func asTenant(prefix string) Options {
+	return Options{Tenant: &pontoonpb.AuthTenant{Prefix: []byte(prefix)}}
+}
+
+// refused reports whether the snapshot has failed for lack of space.
+func (r *reader) refused() bool {
+	select {
+	case err := <-r.result:
+		return status.Code(err) == codes.ResourceExhausted
+	default:
+		return false
+	}
+}
+
 func TestSlowDownloadDelaysNoOther(t *testing.T) {
-	tenant := func(prefix string) Options { return Options{Tenant: &pontoonpb.AuthTenant{Prefix: []byte(prefix)}} }
-	for _, c := range [][2]Options{{{}, {}}, {tenant("a/"), tenant("b/")}} {
+	for _, c := range [][2]Options{{{}, {}}, {asTenant("a/"), asTenant("b/")}} {
 		onSmallDisk(t, 4, func(t *testing.T, d *smallDisk) {
 			slow, next := d.begin(c[0]), d.begin(c[1])
 			if !next.began() || d.Contended() {
@@ -247,6 +260,49 @@ func TestResumeReplacesDownload(t *testing.T) {
 		}
 		if err := errors.Join(resumed.finish(nil), other.finish(nil)); err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+// An export that does not fit beside an operator's snapshot fails at once, and leaves that snapshot alone.
+func TestExportDoesNotWaitForOperator(t *testing.T) {
+	onSmallDisk(t, 1.3, func(t *testing.T, d *smallDisk) {
+		d.cfg.MemoryBytes = setBytes / 4
+		operator := d.begin(Options{})
+		if !d.begin(asTenant("a/")).refused() {
+			t.Error("an export waits for a paused download")
+		}
+		_ = operator.finish(errBroken)
+		if !d.begin(asTenant("b/")).refused() {
+			t.Error("an export waits for a kept snapshot")
+		}
+		if err := d.begin(Options{Resume: operator.id.Load()}).finish(nil); err != nil {
+			t.Errorf("resuming: %v", err)
+		}
+	})
+}
+
+// An operator waits only for the exports that came first, even if a later one would fit beside them.
+func TestExportsDoNotStarveOperator(t *testing.T) {
+	onSmallDisk(t, 2, func(t *testing.T, d *smallDisk) {
+		d.cfg.MemoryBytes = setBytes / 4
+		earlier := d.begin(asTenant("a/"))
+		operator := d.begin(Options{})
+		if !earlier.began() || operator.began() {
+			t.Fatal("the operator does not wait for the export")
+		}
+		later := d.begin(asTenant("b/"))
+		if later.began() {
+			t.Fatal("an export has passed the operator")
+		}
+		if err := earlier.finish(nil); err != nil || !operator.began() {
+			t.Fatalf("the operator still waits after the export has returned %v", err)
+		}
+		if err := operator.finish(nil); err != nil {
+			t.Error(err)
+		}
+		if !later.began() && !d.begin(asTenant("b/")).began() {
+			t.Error("exports get no space after the operator's snapshot")
 		}
 	})
 }

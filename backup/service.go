@@ -71,6 +71,8 @@ type Service struct {
 	runs      atomic.Int64  // numbers the directories of sorters
 	exports   exportQueue
 	downloads *downloads
+	// operatorsAwaitingDisk counts the operator's snapshots that have had to wait for disk space, and are not yet made.
+	operatorsAwaitingDisk atomic.Int32
 
 	ctx    context.Context // ends with the service
 	cancel context.CancelFunc
@@ -220,13 +222,14 @@ func (s *Service) prepare(ctx context.Context, in *slot, o *Options) (d *downloa
 
 // make reads the cluster into sorted runs. The caller holds the turn, and still does if make succeeds.
 func (s *Service) make(ctx context.Context, own *turn, o *Options) (*Snapshot, error) {
+	space := s.spaceFor(own.slot)
 	if o.Scope.whole() { // a tenant's size is unknown here, but the sorter checks before each spill
-		free, data := s.spaceBesideDownloads()
+		free, data := space()
 		if err := s.enough(data, free); err != nil {
 			return nil, err
 		}
 	}
-	sorted, err := s.sort(ctx, s.spaceBesideDownloads)
+	sorted, err := s.sort(ctx, space)
 	if err != nil {
 		return nil, err
 	}
@@ -234,7 +237,7 @@ func (s *Service) make(ctx context.Context, own *turn, o *Options) (*Snapshot, e
 	snap, err := s.read(ctx, own, o)
 	own.sorted = nil
 	if err == nil {
-		err = s.freeMemory(sorted)
+		err = s.freeMemory(sorted, space)
 	}
 	if err != nil {
 		return nil, errors.Join(err, sorted.close())
@@ -244,8 +247,8 @@ func (s *Service) make(ctx context.Context, own *turn, o *Options) (*Snapshot, e
 
 // freeMemory leaves a complete sorter only the memory to read its records, because its download may take hours. The last
 // records stay in memory if they are few, or if the disk is tight.
-func (s *Service) freeMemory(sorted *sorter) error {
-	free, _ := s.spaceBesideDownloads()
+func (s *Service) freeMemory(sorted *sorter, space func() (free, data int64)) error {
+	free, _ := space()
 	buffered := sorted.sorted.BufferedBytes()
 	if buffered > s.cfg.MemoryBytes/downloadsMax && int64(buffered) <= free/2 {
 		if err := sorted.sorted.Evict(); err != nil {
