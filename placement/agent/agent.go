@@ -32,6 +32,7 @@ type Agent struct {
 	descriptions descriptions
 	frozen       descriptions // ranges that have long waited for the outcome of a merge
 	disk         diskMonitor
+	spaceChecks  atomic.Uint64 // see diskMeasurement.number
 	alarms       alarms
 	searches     chan splitSearch
 	compactAt    chan ids.Revision        // capacity 1: compact the engine once the history below this floor is removed

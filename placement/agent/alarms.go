@@ -15,10 +15,11 @@ type alarms struct {
 	raised atomic.Pointer[[]*pb.AlarmMember] // all alarms
 	mu     struct {
 		sync.Mutex
-		corrupt  []*pb.AlarmMember
-		full     []uint64 // full nodes, as reported by placement
-		self     ids.NodeID
-		selfFull bool // whether this node is full, which it knows before placement does
+		corrupt     []*pb.AlarmMember
+		full        []uint64 // full nodes, as reported by placement
+		self        ids.NodeID
+		selfFull    bool   // whether this node is full, which it knows before placement does
+		measurement uint64 // the diskMeasurement.number that selfFull comes from
 	}
 }
 
@@ -70,11 +71,19 @@ func (a *alarms) full() bool {
 	return a.mu.selfFull
 }
 
-func (a *alarms) setSelfFull(self ids.NodeID, full bool) {
+// setSelfFull records the verdict of a measurement, unless a newer one has given its own. It returns the verdict in force.
+func (a *alarms) setSelfFull(self ids.NodeID, verdict bool, measurement uint64) (full, changed bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.mu.self, a.mu.selfFull = self, full
+	if measurement < a.mu.measurement {
+		return a.mu.selfFull, false
+	}
+	changed = verdict != a.mu.selfFull
+	a.mu.self = self
+	a.mu.selfFull = verdict
+	a.mu.measurement = measurement
 	a.publishLocked()
+	return verdict, changed
 }
 
 func (a *alarms) publishLocked() {

@@ -20,13 +20,20 @@ import (
 // (api/space.go). Requests in flight are completed. Deletes, compactions and moves of replicas to other
 // nodes go on in the reserve.
 
+// diskMeasurement is the free space and the capacity of the disk.
+type diskMeasurement struct {
+	free, capacity uint64
+	// number orders measurements by their start. Several goroutines measure, and a slow one must not undo a newer verdict.
+	number uint64
+}
+
 // measureSpace finds out whether this node is full, from the free space and the capacity of its disk. It
 // returns the free space and the capacity within both disk and quota, so that placement sends no more data
 // here than that. A capacity of 0 is unknown.
-func (a *Agent) measureSpace(free, capacity uint64) (left, all uint64, full bool) {
-	was := a.alarms.full()
+func (a *Agent) measureSpace(disk diskMeasurement) (left, all uint64, full bool) {
+	free, capacity := disk.free, disk.capacity
 	reserve, quota := diskio.Reserve(capacity), a.cfg.QuotaBytes
-	if was {
+	if a.alarms.full() {
 		reserve = diskio.FreeToResume(capacity)
 		quota = diskio.DataToResume(quota)
 	}
@@ -36,9 +43,8 @@ func (a *Agent) measureSpace(free, capacity uint64) (left, all uint64, full bool
 	}
 	diskFull := capacity > 0 && free < reserve
 	quotaReached := quota > 0 && data >= quota
-	full = diskFull || quotaReached
-	a.alarms.setSelfFull(a.node, full)
-	if full != was {
+	full, changed := a.alarms.setSelfFull(a.node, diskFull || quotaReached, disk.number)
+	if changed {
 		fields := []zap.Field{
 			zap.Uint64("free", free), zap.Uint64("reserve", reserve),
 			zap.Int64("data", data), zap.Int64("quota", a.cfg.QuotaBytes),
@@ -104,22 +110,23 @@ func (a *Agent) runSpaceChecks(ctx context.Context) {
 }
 
 // measureDisk returns the free space and the capacity of the disk, with a current cost of deletion.
-func (a *Agent) measureDisk() (free, capacity uint64) {
+func (a *Agent) measureDisk() diskMeasurement {
 	a.engine.FollowSpace(a.ranges.LiveKeys())
-	free, capacity, _ = a.engine.DiskFree()
-	return free, capacity
+	disk := diskMeasurement{number: a.spaceChecks.Add(1)}
+	disk.free, disk.capacity, _ = a.engine.DiskFree()
+	return disk
 }
 
 // reportSpace adds the node's space to a report.
 func (a *Agent) reportSpace(m *pontoonpb.NodeReport) {
-	free, capacity := a.measureDisk()
-	m.FreeBytes, m.CapacityBytes, m.Full = a.measureSpace(free, capacity)
-	m.DiskBytes = capacity
-	if capacity == 0 || a.engine.Deletion.Reserved() {
+	disk := a.measureDisk()
+	m.FreeBytes, m.CapacityBytes, m.Full = a.measureSpace(disk)
+	m.DiskBytes = disk.capacity
+	if disk.capacity == 0 || a.engine.Deletion.Reserved() {
 		return
 	}
 	// Under a quota, the cost lowers the reported space only once it has taken what the disk has beyond that.
-	beyondQuota := freeBesideQuota(free, capacity, m.CapacityBytes) - m.FreeBytes
+	beyondQuota := freeBesideQuota(disk.free, disk.capacity, m.CapacityBytes) - m.FreeBytes
 	cost := uint64(a.engine.Deletion.Bytes())
 	m.PendingReserveBytes = cost - min(cost, beyondQuota)
 }

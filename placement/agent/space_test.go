@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"crypto/rand"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -18,7 +19,7 @@ func TestFull(t *testing.T) {
 	a := agentWithReplica(t)
 	look := func(what string, free, capacity uint64, want bool) {
 		t.Helper()
-		left, all, got := a.measureSpace(free, capacity)
+		left, all, got := a.measureSpace(diskMeasurement{free: free, capacity: capacity})
 		if left > free || all > capacity || got != want || len(a.alarms.list()) > 0 != want {
 			t.Errorf("%s: full is %v, the alarms are %v", what, got, a.alarms.list())
 		}
@@ -39,13 +40,42 @@ func TestFull(t *testing.T) {
 	look("no quota", 1<<40, 1<<40, false)
 	a.cfg.QuotaBytes = 1 << 30
 	look("a quota far above what there is", 1<<40, 1<<40, false)
-	if left, all, _ := a.measureSpace(1<<30+100<<20, 1<<40); left-diskio.Reserve(all) != 100<<20 {
+	if left, all, _ := a.measureSpace(diskMeasurement{free: 1<<30 + 100<<20, capacity: 1 << 40}); left-diskio.Reserve(all) != 100<<20 {
 		t.Errorf("the disk is full after 100 MiB, but placement is told of %d bytes free of %d", left, all)
 	}
 	a.cfg.QuotaBytes = 50 << 10
 	look("a quota below what there is", 1<<40, 1<<40, true)
-	if left, all, _ := a.measureSpace(1<<40, 1<<40); left != 0 || all != 50<<10 {
+	if left, all, _ := a.measureSpace(diskMeasurement{free: 1 << 40, capacity: 1 << 40}); left != 0 || all != 50<<10 {
 		t.Errorf("placement is told of %d bytes free of %d", left, all)
+	}
+}
+
+// TestNewerMeasurementWins: the disk fills up, and a check notices that, while the reporter is between its measurement and
+// its verdict.
+func TestNewerMeasurementWins(t *testing.T) {
+	const capacity = 1 << 30
+	var free atomic.Uint64
+	free.Store(capacity)
+	a := agentWithReplica(t)
+	engine, err := storage.Open(storage.Config{
+		Dir: "data", FS: vfs.NewMem(), DiskFree: func() (uint64, uint64, error) { return free.Load(), capacity, nil },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer engine.Close()
+	a.engine = engine
+
+	older := a.measureDisk()
+	free.Store(1 << 20)
+	a.CheckSpace()
+	if _, _, reported := a.measureSpace(older); !reported || !a.alarms.full() {
+		t.Error("an older measurement has ended the alarm")
+	}
+	free.Store(capacity)
+	a.CheckSpace()
+	if a.alarms.full() {
+		t.Error("a newer measurement has not ended the alarm")
 	}
 }
 
