@@ -55,7 +55,7 @@ var errGarbageRemains = errors.New(
 var stepsPerSlab = threshold.New("storage.stepsPerSlab", 4, 4)
 
 // defragment takes steps until no span has garbage. Concurrent writes can make garbage faster than that, so it leaves
-// alone the spans that it has cleaned, and takes at most stepsPerSlab steps for each slab.
+// alone the spans that it has cleaned, and takes at most stepsPerSlab full-sized steps for each slab.
 //
 // Its first steps are small, because a snapshot of the file system shows only once a step has lost space to it.
 func (r *reclaimer) defragment(ctx context.Context) error {
@@ -73,7 +73,6 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 	}
 	d := demand{ratio: cleanRatio, local: true}
 	before := r.e.measureUsage()
-	live, garbage := s.sum(d.accepts)
 	halvings := probeHalvings
 	var previous *step
 	var incomplete error
@@ -82,6 +81,7 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 		sp.stepHalvings = max(sp.stepHalvings, halvings)
 		st := s.plan(d, sp)
 		r.retention.guardReserve(&sp, st, began)
+		fullSized := sp.stepHalvings == 0
 		finished := false
 		switch {
 		case r.e.Damage.pending():
@@ -89,7 +89,7 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 		case sp.retained && r.e.FilesRetained():
 			return errFilesRetained
 		case st == nil:
-			return errors.Join(incomplete, s.checkFit(d, sp), r.awaitSpace(ctx, before, live+garbage))
+			return errors.Join(incomplete, s.checkFit(d, sp), r.awaitSpace(ctx, before))
 		case stepsLeft == 0:
 			return errGarbageRemains
 		case sp.retained:
@@ -112,7 +112,9 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 			return err
 		}
 		if finished {
-			stepsLeft--
+			if fullSized {
+				stepsLeft--
+			}
 			if halvings > 0 {
 				halvings-- // a larger step may succeed where this one has not, so it does not count as futile
 			} else {
@@ -127,10 +129,15 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 
 // awaitSpace returns an error if the files that a defragmentation has replaced keep their space. It judges all steps
 // together, because there may have been too few for the probes to decide. Some file systems free space late.
-func (r *reclaimer) awaitSpace(ctx context.Context, before diskUsage, replacedBytes int64) error {
+func (r *reclaimer) awaitSpace(ctx context.Context, before diskUsage) error {
+	if r.retention.stepsFreeSpace() {
+		return nil // any growth of others' usage has another cause
+	}
 	deadline := time.Now().Add(reportedPause)
 	leastBytes := leastGain(r.e.memTableBytes(), true)
-	for r.e.measureUsage().retainedSince(before, replacedBytes, leastBytes) {
+	after := r.e.measureUsage()
+	replacedBytes := after.deleted - before.deleted
+	for ; after.retainedSince(before, replacedBytes, leastBytes); after = r.e.measureUsage() {
 		if time.Now().After(deadline) {
 			return errFilesRetained
 		}

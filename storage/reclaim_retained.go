@@ -122,6 +122,7 @@ type retentionDetector struct {
 	saved   *retention                // what the engine has stored
 	// unjudged is the usage before the oldest step whose effect is still unknown, or nil.
 	unjudged *diskUsage
+	freed    bool // the last judged step has freed space
 }
 
 // load continues with the retention of the last process.
@@ -190,6 +191,7 @@ func (d *retentionDetector) judge(before, after diskUsage, leastBytes int64) (ju
 		return false
 	}
 
+	d.freed = after.freedSince(before)
 	var next retention
 	last := d.current.Load()
 	if last != nil {
@@ -208,7 +210,7 @@ func (d *retentionDetector) judge(before, after diskUsage, leastBytes int64) (ju
 		d.current.Store(&next)
 	case next.Halvings > 1:
 		next.Halvings--
-		if after.freedSince(before) {
+		if d.freed {
 			next.Confirmed = false
 		}
 		d.current.Store(&next)
@@ -216,6 +218,14 @@ func (d *retentionDetector) judge(before, after diskUsage, leastBytes int64) (ju
 		d.reset()
 	}
 	return true
+}
+
+// stepsFreeSpace reports whether the last steps are known to have freed space. One that directly follows a suspect step
+// proves nothing, because it may have replaced only that step's files.
+func (d *retentionDetector) stepsFreeSpace() bool {
+	r := d.active()
+	followsSuspect := r != nil && r.Halvings >= probeHalvings-1
+	return d.unjudged == nil && d.freed && !followsSuspect
 }
 
 func (d *retentionDetector) reset() { d.current.Store(nil) }

@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -79,6 +80,29 @@ func TestDefragmentationWithoutSnapshot(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestDefragmentationBesideLargeWrite: early on, another program writes about as much as all steps together replace.
+func TestDefragmentationBesideLargeWrite(t *testing.T) {
+	withTightStore(t, 4*tightStoreBytes, tightStoreBytes, func(t *testing.T, s *tightStore) {
+		var afterNextDeletion atomic.Pointer[func()]
+		s.config.DiskFree = func() (free, total uint64, _ error) {
+			if write := afterNextDeletion.Load(); write != nil {
+				(*write)()
+			}
+			return s.diskFree()
+		}
+		s.restart()
+		s.addGarbage(everyFifth)
+		deleted := s.e.disk.sums.deletedBytes()
+		afterNextDeletion.Store(new(func() {
+			if s.e.disk.sums.deletedBytes() > deleted {
+				s.foreign.Store(tightStoreBytes / 4)
+			}
+		}))
+		s.defragment()
+		s.checkClean()
+	})
 }
 
 // TestRestartsKeepReserve: a full node under a snapshot is restarted more often than its pauses would allow a warning.

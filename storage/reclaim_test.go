@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
@@ -474,6 +475,24 @@ func TestDefragmentOutOfSteps(t *testing.T) {
 		s.deleteKeys(func(key int) bool { return key%2 == 0 })
 		if err := e.Compact(t.Context()); !errors.Is(err, errGarbageRemains) {
 			t.Errorf("with garbage: got %v, want %v", err, errGarbageRemains)
+		}
+	})
+}
+
+// TestSmallStepsAreNotCounted: an idle engine has one slab, in which no step frees anything. The defragmentation must get as
+// far as its full-sized steps, and not blame writes.
+func TestSmallStepsAreNotCounted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := must(Open(Config{Dir: "data", FS: vfs.NewMem(), MemTableBytes: 4 << 20, KeepGarbage: true}))
+		s := &tightStore{t: t, e: e, rnd: newRand(t), noise: incompressible(1 << 20)}
+		defer e.Close()
+		s.fill(256<<10, constantSize(400))
+		check(t, e.Flush())
+		keepsGarbage := e.db.(*pebble.DB).NewSnapshot()
+		defer keepsGarbage.Close()
+		s.deleteKeys(func(key int) bool { return key%2 == 0 })
+		if err := e.Compact(t.Context()); !errors.Is(err, errNothingFreed) {
+			t.Errorf("got %v, want %v", err, errNothingFreed)
 		}
 	})
 }
