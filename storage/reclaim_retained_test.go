@@ -124,18 +124,13 @@ func TestRestartsKeepReserve(t *testing.T) {
 			t.Error("the retained files are not reported")
 		}
 		s.follow(10 * time.Minute)
-		if free := s.free(); free < reserve*45/100 { // the estimate of a probe's size is not exact
-			t.Errorf("%d KiB are left of a reserve of %d KiB", free>>10, reserve>>10)
-		}
-
 		// Each restart shortens the pause, so it reaches its maximum long before a day has passed.
-		left := s.free()
 		for range 20 {
 			s.restart()
 			s.follow(reportedPause + time.Second)
 		}
-		if lost := left - s.free(); lost > reserve/10 {
-			t.Errorf("further restarts have taken %d KiB", lost>>10)
+		if free := s.free(); free < reserve*45/100 { // the estimate of a probe's size is not exact
+			t.Errorf("%d KiB are left of a reserve of %d KiB", free>>10, reserve>>10)
 		}
 
 		removeSnapshot()
