@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -36,10 +37,12 @@ func TestAloneWithIdleRange(t *testing.T) {
 
 	stop(nodes[1:]...)
 	check(t, nodes[0].BackupConfig().Local(t.Context(), t.TempDir(), nil, func(s *backup.Snapshot) error {
-		if s.Versions < h.stored+len(txn.Success) {
-			t.Errorf("the snapshot has %d versions", s.Versions)
+		var file strings.Builder
+		_, err := s.WriteTo(&file)
+		if puts := strings.Count(file.String(), "transferred"); puts != len(txn.Success) || s.Versions < h.stored {
+			t.Errorf("the snapshot has %d versions, of which %d are the transaction's", s.Versions, puts)
 		}
-		return nil
+		return err
 	}))
 	stop(nodes[0])
 
