@@ -34,7 +34,7 @@ func (c *cluster) checkFirstJoins() {
 		c.t.Errorf("the node that joined later serves other keys:\n got %.2000s\nwant %.2000s", got, want)
 	}
 	c.asked = nil
-	c.run(c.bin, "range", "check")
+	c.checkReplicas()
 }
 
 // checkInFlightTxns checks that each writer's keys are from one transaction: the last acknowledged one, or the next.

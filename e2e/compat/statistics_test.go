@@ -3,9 +3,11 @@ package compat
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"os/exec"
 	"reflect"
 	"time"
 )
@@ -50,6 +52,20 @@ func (c *cluster) checkQuotaUsage() {
 	}
 }
 
+// checkReplicas runs range check. Small ranges merge meanwhile, and the command then asks to be repeated.
+func (c *cluster) checkReplicas() {
+	c.t.Helper()
+	const exitUnchecked = 3 // inconsistent replicas have another code
+	for end := time.Now().Add(30 * time.Second); ; time.Sleep(200 * time.Millisecond) {
+		_, err := c.runAs(c.user, c.bin, "range", "check")
+		exit, exited := errors.AsType[*exec.ExitError](err)
+		if !exited || exit.ExitCode() != exitUnchecked || time.Now().After(end) {
+			must(c.t, err)
+			return
+		}
+	}
+}
+
 // checkCompaction collects the release's history. That follows the stored links, and must keep the newest versions.
 func (c *cluster) checkCompaction() {
 	var deleted struct{ Header struct{ Revision int64 } }
@@ -57,7 +73,7 @@ func (c *cluster) checkCompaction() {
 	c.run(*etcdctl, "compaction", "--physical", fmt.Sprint(deleted.Header.Revision))
 	c.compareData("now.json")
 	c.checkCounts("now.json")
-	c.run(c.bin, "range", "check")
+	c.checkReplicas()
 	for _, n := range c.Nodes {
 		resp, err := http.Get(n.Client + "/metrics")
 		must(c.t, err)
