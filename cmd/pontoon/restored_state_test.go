@@ -170,5 +170,5 @@ func TestFilesCarryFloorsQuotasAndRules(t *testing.T) {
 	}
 	offline, file := &backupRun{t: t}, filepath.Join(files, "snapshot.db")
 	offline.says("Restored settings: 1 quota, 1 placement rule", 0, "import", file, eligible, "--data-dir", t.TempDir())
-	offline.says(`placement rules \(--without-settings`, 0, "import", file, "--without-settings", "--data-dir", t.TempDir())
+	offline.says(`placement rules and backup schedules \(--without-settings`, 0, "import", file, "--without-settings", "--data-dir", t.TempDir())
 }
