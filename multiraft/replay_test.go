@@ -105,6 +105,7 @@ func TestNewLeaderSparesReserve(t *testing.T) {
 // TestPausedReplay: a refused replay is retried after an election timeout. Meanwhile the leader neither sends it nor
 // reads it, however many heartbeats its reads cause. It resumes when there is space.
 func TestPausedReplay(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		const reads = 200
 		c := newRefusedReplay(t)
