@@ -2,6 +2,7 @@ package storage
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -20,6 +21,7 @@ func TestOversizedCompactionBesideStep(t *testing.T) {
 			withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
 				s.set(0, 100)
 				check(t, s.e.Flush())
+				synctest.Wait() // a compaction that the flush has started would count as oversized too
 				var table pebble.TableInfo
 				for _, level := range must(s.e.db.SSTables()) {
 					if len(level) > 0 {
