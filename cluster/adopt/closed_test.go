@@ -121,7 +121,6 @@ func TestAdopterKeepsWritesToReopenedPrefix(t *testing.T) {
 
 // Each command runs repeatedly, and the prefix opens at a later read each time.
 func TestNoBatchBeginsInReopenedPrefix(t *testing.T) {
-	longtest.SlowUnderRace(t)
 	for name, command := range map[string]func(w *world, src *fake) error{
 		"abort": func(w *world, _ *fake) error { return w.adopter(unlimited).Abort(w.t.Context(), "a") },
 		"rebase": func(w *world, src *fake) error {

@@ -41,7 +41,6 @@ func (w *world) busyLock(src *fake) (stop func()) {
 
 // TestPauseOverSlowLink counts round trips in virtual time. The stores themselves take none.
 func TestPauseOverSlowLink(t *testing.T) {
-	longtest.SlowUnderRace(t)
 	following(t, func(w *world, src *fake) {
 		w.normalSizes()
 		for range *pauseLeases {

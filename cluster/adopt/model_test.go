@@ -19,7 +19,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
-	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
@@ -345,7 +344,6 @@ func (w *world) compete(cuts bool) {
 // TestModel runs the adopter under load, compactions, lost and late messages, crashes and competing commands. Sources
 // can be slow, full, restored or replaced, and the destination restored.
 func TestModel(t *testing.T) {
-	longtest.SlowUnderRace(t)
 	for seed := range *modelSeeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			specs := slices.Clone(layouts[seed%len(layouts)])
