@@ -43,6 +43,13 @@ type DataDir struct {
 // --force-new-cluster. If the etcd member imports nothing and has to join the migrated cluster instead, Prepare
 // returns the other members.
 func (d *DataDir) Prepare(ctx context.Context) (join []*pontoonpb.EtcdMember, err error) {
+	if join, err = d.replaceIfAsked(ctx); err != nil {
+		return nil, err
+	}
+	return join, OpenError(d.DataDir, d.recordForceFlag())
+}
+
+func (d *DataDir) replaceIfAsked(ctx context.Context) (join []*pontoonpb.EtcdMember, err error) {
 	if err := Resume(d.DataDir, d.Logger); err != nil {
 		return nil, OpenError(d.DataDir, err)
 	}
@@ -108,6 +115,9 @@ func (d *DataDir) forceNewCluster(ctx context.Context) error {
 	if err := d.CheckForce(ctx, id, members); err != nil {
 		return err
 	}
+	if err := d.checkForceFlagIsNew(); err != nil {
+		return err
+	}
 	if d.Salvage == nil {
 		return flagerr.Invalid("force-new-cluster", "is not supported without Config.Salvage")
 	}
@@ -162,7 +172,9 @@ func (d *DataDir) hasPeers() (id bootstrap.Identity, members *memberlist.List, o
 			others = others || slices.ContainsFunc(s.Descriptor.Replicas, other)
 		}
 	}
-	return id, members, others || id.Removed || len(id.Peers) > 1 || len(id.Peers) == 0 && len(id.Members) > 1, nil
+	knowsPeers := len(id.Peers) > 1
+	bootstrappedWithPeers := len(id.Peers) == 0 && len(id.Members) > 1
+	return id, members, others || id.Removed || knowsPeers || bootstrappedWithPeers, nil
 }
 
 // salvageOwn writes a snapshot of the stopped node's data to a file in staging. It has the cluster's writes up to

@@ -87,6 +87,41 @@ func TestForceWhilePeersRun(t *testing.T) {
 	h.verify(t, ms[0], read(t, start(t, nil, ms[0])[0]))
 }
 
+// TestForceFlagLeftSet adds a member to a node that runs with the flag. Then both stop, and the node is the first to start.
+func TestForceFlagLeftSet(t *testing.T) {
+	t.Parallel()
+	ms := machines(t, 2)
+	h := history{stored: 5, restored: true}
+	h.write(t, ms[0], ms[:1])
+	stop(start(t, force, ms[0])...)
+	first := start(t, force, ms[0])[0] // the flag is harmless while the node is alone
+	join := func(c *node.Config) {
+		c.InitialClusterState = node.ClusterExisting
+		c.Join = ms[0].PeerURLs
+	}
+	second := start(t, join, ms[1])[0]
+	refreshMembers(t, first, second)
+	stop(first, second)
+
+	c := ms[0].config()
+	force(&c)
+	n, err := launch(t.Context(), c)
+	stop(n)
+	if err == nil || !strings.Contains(err.Error(), "already set at the last start") {
+		t.Fatalf("got %v, want a refusal", err)
+	}
+	if old := migrate.LastReplaced(ms[0].Dir); old != "" {
+		t.Fatalf("the data was moved to %s", old)
+	}
+
+	// After a start without the flag, setting it is a new decision.
+	stop(start(t, nil, ms...)...)
+	h.verify(t, ms[0], read(t, start(t, force, ms[0])[0]))
+	if migrate.LastReplaced(ms[0].Dir) == "" {
+		t.Error("the node has not forced a new cluster")
+	}
+}
+
 // TestPeerKnowsReplacedDisk restores the same snapshot again on a member that another node has joined since, and follows the
 // error's remedy.
 func TestPeerKnowsReplacedDisk(t *testing.T) {
