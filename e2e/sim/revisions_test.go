@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -12,8 +13,16 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/backup"
+	backups "github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -32,6 +41,15 @@ type lineage struct {
 	alone  bool     // node 1 is the only member
 	files  [][]byte // the snapshots of all its lives
 	seen   int64    // the highest revision that a client has seen
+
+	location *backups.Archive // of its current life
+	points   []backupPoint    // of all its lives
+}
+
+// backupPoint is a revision to which a location can be restored.
+type backupPoint struct {
+	location *backups.Archive
+	revision ids.Revision
 }
 
 // TestRecoveriesNeverRepeatRevisions draws sequences of disasters. After each, a watcher that resumes from its last revision
@@ -46,24 +64,31 @@ func TestRecoveriesNeverRepeatRevisions(t *testing.T) {
 		defer func() { l.c.Close() }()
 		l.write()
 		l.saveSnapshot()
+		l.backUp()
+		if l.rng.IntN(2) == 0 {
+			l.adopt()
+		}
 		for range 3 {
 			time.Sleep(time.Minute) // more than the clocks differ
 			for i := 1; i <= 3; i++ {
 				l.clocks.set(i, time.Duration(l.rng.IntN(10)-5)*time.Second)
 			}
-			disaster := oneOf(l.rng, l.restoreAnySnapshot, l.salvageLaggingMember, l.recoverRanges)
+			disaster := oneOf(l.rng, l.restoreAnySnapshot, l.restoreAnyPoint, l.salvageLaggingMember, l.recoverRanges)
 			if l.alone {
-				disaster = l.restoreAnySnapshot
+				disaster = oneOf(l.rng, l.restoreAnySnapshot, l.restoreAnyPoint)
 			}
 			disaster()
-			l.checkWatcher()
+			l.checkWatcher(1)
 			l.saveSnapshot()
+			l.backUp()
 			l.write()
 		}
 		// Every run ends with the two hardest cases: the oldest snapshot, and then clocks that are all wrong.
 		time.Sleep(time.Minute)
 		l.restore(l.files[0], 1e12)
-		l.checkWatcher()
+		withoutReplicas := l.c.Join()
+		l.c.AwaitReady(time.Minute)
+		l.checkWatcher(withoutReplicas)
 		l.saveSnapshot()
 		l.write()
 		const thirtyYears = 30 * 365 * 24 * time.Hour
@@ -73,12 +98,17 @@ func TestRecoveriesNeverRepeatRevisions(t *testing.T) {
 			l.clocks.set(i, skew)
 		}
 		l.restore(l.files[len(l.files)-1], 1e9)
-		l.checkWatcher()
+		l.checkWatcher(1)
 	})
 }
 
 func (l *lineage) start(disk func(i int) *vfs.MemFS) {
-	configure := func(i int, cfg *node.Config) { cfg.WallClock = l.clocks.of(i) }
+	location := backups.New(&storetest.Memory{})
+	l.location = location
+	configure := func(i int, cfg *node.Config) {
+		cfg.WallClock = l.clocks.of(i)
+		cfg.Archive = location
+	}
 	l.c = New(l.t, Options{Seed: l.rng.Uint64(), Splits: -1, Disk: disk, Configure: configure})
 	l.alone = false
 }
@@ -96,11 +126,58 @@ func (l *lineage) saveSnapshot() {
 	l.files = append(l.files, file)
 }
 
+// backUp makes a full backup and an increment, and notes a point between them.
+func (l *lineage) backUp() {
+	l.write()
+	l.awaitBackup(job.Request{Full: true})
+	l.write()
+	l.points = append(l.points, backupPoint{l.location, ids.Revision(l.seen)})
+	l.write()
+	l.awaitBackup(job.Request{})
+}
+
+func (l *lineage) awaitBackup(request job.Request) {
+	request.ID = uint64(l.seen)
+	l.c.must(l.c.set(1, job.RequestSetting(place, &request)))
+	l.c.Eventually(time.Minute, "a backup of the last write", func() error {
+		refs, err := l.location.Backups(l.t.Context())
+		if err == nil && (len(refs) == 0 || int64(refs[len(refs)-1].Revision) < l.seen) {
+			err = fmt.Errorf("the location has %v", refs)
+		}
+		return err
+	})
+}
+
+// adopt skips revisions as an adoption does. Its source is an etcd, or a Pontoon that was recovered five weeks ago.
+func (l *lineage) adopt() {
+	const fiveWeeks = 35 * 24 * time.Hour
+	source := oneOf(l.rng, l.rng.Int64N(1e9), jump.Past(0, time.Now().Add(-fiveWeeks)))
+	base := jump.Base(source)
+	l.c.must(l.c.set(1, &pontoonpb.SettingRecord{Name: gate.RevisionSetting, Value: fmt.Append(nil, base)}))
+	l.c.Eventually(time.Minute, "a write above the adoption's base", func() error {
+		l.write()
+		if l.seen <= base {
+			return fmt.Errorf("the revision is %d", l.seen)
+		}
+		return nil
+	})
+}
+
+func (l *lineage) restoreAnyPoint() {
+	l.c.Close()
+	chosen := oneOf(l.rng, l.points...)
+	point, err := chosen.location.Point(l.t.Context(), ids.UserSpace, chosen.revision)
+	l.c.must(err)
+	from, err := chosen.location.Restore(l.t.Context(), point, jump.Restore, etcdfile.Auth{})
+	l.c.must(err)
+	l.startFrom(from)
+}
+
 func (l *lineage) restoreAnySnapshot() {
 	l.restore(oneOf(l.rng, l.files...), oneOf[uint64](l.rng, 1e9, 1e12))
 }
 
-// restore replaces the cluster. Its nodes import at different times.
+// restore replaces the cluster by one from a snapshot.
 func (l *lineage) restore(file []byte, bump uint64) {
 	l.c.Close()
 	path := filepath.Join(l.t.TempDir(), "snapshot.db")
@@ -108,12 +185,17 @@ func (l *lineage) restore(file []byte, bump uint64) {
 	from, err := restore.OpenEtcd(l.t.Context(), path, restore.EtcdOptions{BumpRevision: bump, MarkCompacted: bump > 0})
 	l.c.must(err)
 	defer from.Close()
+	l.startFrom(from)
+}
+
+// startFrom starts a new cluster, whose nodes import at different times.
+func (l *lineage) startFrom(from restore.Source) {
 	disks := map[int]*vfs.MemFS{}
 	for i := 1; i <= 3; i++ {
 		disks[i] = importOn(l.t, i, from, nil)
 		time.Sleep(time.Second)
 	}
-	l.start(func(i int) *vfs.MemFS { return disks[i] })
+	l.start(func(i int) *vfs.MemFS { return cmp.Or(disks[i], vfs.NewCrashableMem()) })
 }
 
 // salvageLaggingMember does what --force-new-cluster does, on a member that has missed a rise of the ceiling.
@@ -136,24 +218,24 @@ func (l *lineage) recoverRanges() {
 	l.alone = true
 }
 
-func (l *lineage) checkWatcher() {
+func (l *lineage) checkWatcher(through int) {
 	l.t.Helper()
 	const luaMax = 1e14
 	before := l.seen
-	l.seen = mustPut(l.t, l.c, 1, "after", "v")
+	l.seen = mustPut(l.t, l.c, through, "after", "v")
 	if l.seen <= before || l.seen >= luaMax {
 		l.t.Fatalf("clients have seen revision %d, and the next write has %d", before, l.seen)
 	}
-	if err := l.resumeWatch(before + 1); err != nil {
+	if err := l.resumeWatch(through, before+1); err != nil {
 		l.t.Fatalf("a watcher that resumes after revision %d: %v", before, err)
 	}
 }
 
 // resumeWatch returns nil if the watcher is canceled as compacted, because it may know writes that were lost.
-func (l *lineage) resumeWatch(from int64) error {
+func (l *lineage) resumeWatch(through int, from int64) error {
 	ctx, cancel := context.WithTimeout(l.t.Context(), ProgressWithin)
 	defer cancel()
-	stream, err := l.c.Node(1).Watch(ctx)
+	stream, err := l.c.Node(through).Watch(ctx)
 	if err != nil {
 		return err
 	}
