@@ -7,13 +7,23 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // RevokedLease is a lease that has expired or was revoked.
 type RevokedLease struct {
 	etcdfile.Lease
 	Revision ids.Revision // from which it had no keys
+}
+
+// RevokedLeases converts the records of leases that have ended.
+func RevokedLeases(records []*pontoonpb.LeaseRecord) (out []RevokedLease) {
+	for _, r := range records {
+		out = append(out, RevokedLease{ID: r.Id, TTL: r.Ttl, Owner: leaseowner.FromProto(r.Owner), Revision: ids.Revision(r.Ended)})
+	}
+	return out
 }
 
 // RevokedAfter returns the leases that had keys at a revision and have ended since, in the order of their ends. IDs can be

@@ -100,7 +100,7 @@ func New(cfg Config) (*Service, error) {
 	return s, nil
 }
 
-// Close removes the snapshots that wait for their readers. Calls that are under way end with their own contexts.
+// Close removes the snapshots that wait for their readers. Calls in progress end with their own contexts.
 func (s *Service) Close() error {
 	s.cancel()
 	s.wg.Wait()
@@ -177,8 +177,8 @@ type Options struct {
 	AllowStale bool
 }
 
-// Snapshot makes a snapshot of the cluster and passes it to use. Snapshots are made one after the other, but one that waits
-// for a range lets others pass, and several can be in use at once. A snapshot contains everything that was acknowledged
+// Snapshot makes a snapshot of the cluster and passes it to use. Snapshots are made one at a time, but one that waits
+// for a range lets others pass, and several can be in use concurrently. A snapshot contains everything that was acknowledged
 // before its turn came.
 func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) error) error {
 	if o.Tenant != nil {

@@ -194,7 +194,7 @@ func TestRetiredRecordsComeInParts(t *testing.T) {
 	}
 }
 
-// TestReservedPrefixExpires: a crash during the creation of a tenant must not keep loads out of its prefix for good.
+// TestReservedPrefixExpires: a crash during the creation of a tenant must not keep loads out of its prefix forever.
 func TestReservedPrefixExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, ProofQuorum)

@@ -54,7 +54,7 @@ func withDefaults(o Options) Options {
 		all, err := o.Leases(ctx)
 		return slices.DeleteFunc(all, func(l Lease) bool { return !span.Contains(ids.LeaseKey(l.ID)) }), err
 	}
-	o.RevokedLeases = func(context.Context) ([]RevokedLease, error) { return nil, nil }
+	o.RevokedLeases = func(context.Context) ([]backup.RevokedLease, error) { return nil, nil }
 	o.MaySeal = func(context.Context) (bool, error) { return true, nil }
 	o.Progress = func(Progress) {}
 	return o

@@ -54,7 +54,9 @@ func (a *Archive) Restore(
 	first := firstRevision(p.Revision, last, bump)
 	h.header = restore.Header{Revision: first, Floor: first, Auth: auth, OrphanTTL: orphanTTL}
 	if jump.MeansPast(uint64(bump)) {
-		h.header.Revision, h.header.Floor, h.header.JumpPast = p.Revision, p.Revision, last
+		h.header.Revision = p.Revision
+		h.header.Floor = p.Revision
+		h.header.JumpPast = last
 	}
 	if bump == 0 {
 		if p.Revision != last {

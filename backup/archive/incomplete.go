@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
@@ -52,7 +53,9 @@ func (a *Archive) RunIncomplete(ctx context.Context, o Options) (*Manifest, erro
 	if err := o.prepare(ctx); err != nil {
 		return nil, err
 	}
-	o.Full, o.HoldFor, o.Moments = true, 0, nil
+	o.Full = true
+	o.HoldFor = 0
+	o.Moments = nil
 	r := a.Incomplete().newRun(&o, &position{})
 	_, err := o.Cluster.PutHold(ctx, r.Hold, runHoldTTL, holdNote)
 	if err != nil {
@@ -63,7 +66,8 @@ func (a *Archive) RunIncomplete(ctx context.Context, o Options) (*Manifest, erro
 	if r.Revision, r.Floor, err = o.Cluster.Confirm(ctx); err != nil {
 		return nil, err
 	}
-	r.Time, r.Floor = o.Wall.Now().UTC(), max(r.Floor, o.tenantDeleted, 1)
+	r.Time = o.Wall.Now().UTC()
+	r.Floor = max(r.Floor, o.tenantDeleted, 1)
 	gaps, leases, err := r.probe(ctx)
 	if gaps == nil {
 		return nil, err
@@ -104,7 +108,7 @@ func (r *run) saveIncomplete(ctx context.Context, parent *Archive, gaps *Gaps, l
 		return nil, err
 	}
 	r.o.Leases = func(context.Context) ([]Lease, error) { return slices.Concat(leases, carried), nil }
-	r.o.RevokedLeases = func(context.Context) ([]RevokedLease, error) { return nil, nil } // it needs all lease ranges
+	r.o.RevokedLeases = func(context.Context) ([]backup.RevokedLease, error) { return nil, nil } // it needs all lease ranges
 	// This removes what failed attempts have left. A location that forbids deletes still gets the backup.
 	if err := r.trim(ctx); errors.Is(err, errCompleteInside) {
 		return nil, err

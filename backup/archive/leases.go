@@ -64,8 +64,13 @@ func (r *run) listLeases(ctx context.Context, m *Manifest) (err error) {
 // listRevoked returns Manifest.RevokedLeases. It must follow listLeases, or a lease could end between the two.
 func (r *run) listRevoked(ctx context.Context) ([]RevokedLease, error) {
 	first := cmp.Or(r.Base, r.Floor)
-	revoked, err := r.o.RevokedLeases(ctx)
-	revoked = slices.DeleteFunc(revoked, func(l RevokedLease) bool { return l.Revision <= first })
+	all, err := r.o.RevokedLeases(ctx)
+	var revoked []RevokedLease
+	for _, l := range all {
+		if l.Revision > first {
+			revoked = append(revoked, RevokedLease{Lease: Lease(l.Lease), Revision: l.Revision})
+		}
+	}
 	slices.SortStableFunc(revoked, func(a, b RevokedLease) int { return cmp.Compare(a.Revision, b.Revision) })
 	return revoked, err
 }

@@ -127,7 +127,7 @@ type Lease struct {
 	Owner leaseowner.Owner `json:"owner,omitzero"`
 }
 
-// RevokedLease is a lease that has expired or was revoked.
+// RevokedLease is a backup.RevokedLease as a manifest stores it.
 type RevokedLease struct {
 	Lease
 	Revision ids.Revision `json:"revision"` // from which it had no keys

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -20,15 +22,15 @@ func TestLeaseRevokedBetweenBackups(t *testing.T) {
 	save(t, a, o)
 	w.put("a", "", 0)
 	want := map[ids.Revision][]restore.Lease{w.at: nil}
-	var revoked []RevokedLease
+	var revoked []backup.RevokedLease
 	for _, l := range []Lease{first, second} {
 		w.put("b", "", l.ID)
 		want[w.at] = []restore.Lease{restore.Lease(l)}
 		w.put("b", "", 0)
-		revoked = slices.Insert(revoked, 0, RevokedLease{l, w.at})
+		revoked = slices.Insert(revoked, 0, backup.RevokedLease{Lease: etcdfile.Lease(l), Revision: w.at})
 	}
 	want[w.at] = nil
-	o.RevokedLeases = func(context.Context) ([]RevokedLease, error) { return slices.Clone(revoked), nil }
+	o.RevokedLeases = func(context.Context) ([]backup.RevokedLease, error) { return slices.Clone(revoked), nil }
 	save(t, a, o)
 	for at, leases := range want {
 		if got := prepare(t, a, at, BumpDefault).Header().Leases; !slices.Equal(got, leases) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -42,7 +43,7 @@ type Options struct {
 	// leases of the available ranges.
 	LeasesIn func(ctx context.Context, span ids.Span) ([]Lease, error)
 	// RevokedLeases returns the leases that have ended recently.
-	RevokedLeases func(ctx context.Context) ([]RevokedLease, error)
+	RevokedLeases func(ctx context.Context) ([]backup.RevokedLease, error)
 	// Auth returns the users and roles; see backup.Config.
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
 	// Settings returns the cluster's settings that a backup saves.

@@ -88,7 +88,8 @@ type sealedFields struct {
 // sealed returns the form in which a manifest is stored.
 func (m *Manifest) sealed(key []byte) (*Manifest, error) {
 	stored := *m
-	stored.Format, stored.Sealed = sealedFormat, &Sealed{}
+	stored.Format = sealedFormat
+	stored.Sealed = &Sealed{}
 	fields := sealedFields{Leases: m.Leases, EndedLeases: m.EndedLeases, RevokedLeases: m.RevokedLeases}
 	stored.Leases, stored.EndedLeases, stored.RevokedLeases = nil, nil, nil
 	stored.Pieces = slices.Clone(m.Pieces)
@@ -133,7 +134,9 @@ func (m *Manifest) unseal(key []byte) error {
 	if m.Gaps != nil {
 		m.Gaps.Keys = fields.Gaps
 	}
-	m.Leases, m.EndedLeases, m.RevokedLeases = fields.Leases, fields.EndedLeases, fields.RevokedLeases
+	m.Leases = fields.Leases
+	m.EndedLeases = fields.EndedLeases
+	m.RevokedLeases = fields.RevokedLeases
 	m.Sealed = nil
 	return nil
 }

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"filippo.io/age"
+	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -33,7 +35,9 @@ func withNames(t *testing.T) (*cluster, Options, *age.HybridIdentity) {
 	c.quota = 1
 	o := c.options(id)
 	o.Leases = func(context.Context) ([]Lease, error) { return []Lease{privateLease}, nil }
-	o.RevokedLeases = func(context.Context) ([]RevokedLease, error) { return []RevokedLease{{privateLease, 2}}, nil }
+	o.RevokedLeases = func(context.Context) ([]backup.RevokedLease, error) {
+		return []backup.RevokedLease{{Lease: etcdfile.Lease(privateLease), Revision: 2}}, nil
+	}
 	return c, o, id
 }
 

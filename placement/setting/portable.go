@@ -8,8 +8,9 @@ import (
 
 // The prefixes under which package job keeps backup schedules. Each is followed by a location.
 const (
-	schedulePrefix        = "backup/schedule/"
-	stoppedSchedulePrefix = "backup/stopped/"
+	SchedulePrefix = "backup/schedule/"
+	// StoppedSchedulePrefix differs from SchedulePrefix, so that earlier releases do not run the schedule.
+	StoppedSchedulePrefix = "backup/stopped/"
 )
 
 // Portable returns the settings that snapshot files carry. Quotas and placement rules describe the data and its tenants, so they
@@ -17,13 +18,15 @@ const (
 func Portable(all map[string][]byte) map[string][]byte {
 	portable := map[string][]byte{}
 	for name, value := range all {
-		if len(value) > 0 && (isQuota(name, value) || rule.IsSetting(name) || strings.HasPrefix(name, stoppedSchedulePrefix)) {
+		describesData := isQuota(name, value) || rule.IsSetting(name)
+		isStoppedSchedule := strings.HasPrefix(name, StoppedSchedulePrefix)
+		if len(value) > 0 && (describesData || isStoppedSchedule) {
 			portable[name] = value
 		}
 	}
 	for name, value := range all {
-		if location, ok := strings.CutPrefix(name, schedulePrefix); ok && len(value) > 0 {
-			portable[stoppedSchedulePrefix+location] = value
+		if location, ok := strings.CutPrefix(name, SchedulePrefix); ok && len(value) > 0 {
+			portable[StoppedSchedulePrefix+location] = value
 		}
 	}
 	return portable

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -170,7 +171,7 @@ func (c *cluster) keeper(node int) *Keeper {
 			Settings: func(context.Context) (map[string][]byte, error) { return nil, nil },
 			MaySeal:  func(context.Context) (bool, error) { return true, nil },
 
-			RevokedLeases: func(context.Context) ([]archive.RevokedLease, error) { return nil, nil },
+			RevokedLeases: func(context.Context) ([]backup.RevokedLease, error) { return nil, nil },
 		},
 	})
 }

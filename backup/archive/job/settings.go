@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -22,7 +23,8 @@ import (
 // The names of the settings, each followed by the location of an archive. A setting without a value counts as
 // none.
 const (
-	schedulePrefix = "backup/schedule/"
+	schedulePrefix = setting.SchedulePrefix
+	stoppedPrefix  = setting.StoppedSchedulePrefix
 	requestPrefix  = "backup/request/"
 	statusPrefix   = "backup/status/"
 )

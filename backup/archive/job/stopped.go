@@ -11,9 +11,6 @@ import (
 // A restored cluster has another history than the original, so it cannot continue in the original's locations. It gets their
 // schedules as stopped ones (see setting.Portable), which make no backups. They remind the operator that backups have ended.
 
-// stoppedPrefix is followed by a location. It differs from schedulePrefix, so that earlier releases do not run the schedule.
-const stoppedPrefix = "backup/stopped/"
-
 // Stopped returns the stopped schedules in the settings, in the order of locations.
 func Stopped(settings map[string][]byte) (out []*Target) {
 	for _, name := range slices.Sorted(maps.Keys(settings)) {

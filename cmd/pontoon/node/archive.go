@@ -106,13 +106,6 @@ func (f *frontend) openArchiver() *archiver {
 		}
 		return out, err
 	}
-	revokedLeases := func(ctx context.Context) (out []archive.RevokedLease, err error) {
-		ended, err := f.leases.RecentlyEnded(ctx)
-		for _, l := range ended {
-			out = append(out, archive.RevokedLease{ID: l.ID, TTL: l.TTL, Owner: l.Owner, Revision: l.Revision})
-		}
-		return out, err
-	}
 	a.keeper = job.New(job.Config{
 		Node: n.cfg.Name, PutSetting: n.client.PutSetting,
 		Settings: n.client.SettingsUnder(backupSettings), StaleSettings: n.client.FollowSettings(backupSettings),
@@ -123,7 +116,7 @@ func (f *frontend) openArchiver() *archiver {
 			Auth: n.users.Save, Settings: a.operatorSettings, Witness: backupWitness{n.client},
 			Cluster: a.cluster, Nodes: a, ClusterID: n.id.ClusterID, Wall: n.wall,
 			Leases:   func(ctx context.Context) ([]archive.Lease, error) { return leasesIn(ctx, ids.LeaseSpan) },
-			LeasesIn: leasesIn, RevokedLeases: revokedLeases,
+			LeasesIn: leasesIn, RevokedLeases: f.revokedLeases,
 			MaySeal: func(ctx context.Context) (bool, error) {
 				return n.client.HasFeature(ctx, catalog.FeatureSealedManifests)
 			},
@@ -356,7 +349,7 @@ func (w backupWitness) Disks(ctx context.Context) (disks []uint64, err error) {
 func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, error) {
 	all, err := a.n.client.CurrentSettings(ctx)
 	maps.DeleteFunc(all, func(name string, value []byte) bool {
-		isSchedule := strings.HasPrefix(name, "backup/schedule/") || strings.HasPrefix(name, "backup/stopped/")
+		isSchedule := strings.HasPrefix(name, setting.SchedulePrefix) || strings.HasPrefix(name, setting.StoppedSchedulePrefix)
 		stateOfBackups := strings.HasPrefix(name, backupSettings) && !isSchedule
 		return len(value) == 0 || describesNodes(name) || stateOfBackups || name == overview.PausedSetting
 	})

@@ -44,14 +44,8 @@ func (f *frontend) backupConfig() backup.Config {
 			}
 			return out, err
 		},
-		RevokedLeases: func(ctx context.Context) (out []backup.RevokedLease, err error) {
-			ended, err := f.leases.RecentlyEnded(ctx)
-			for _, l := range ended {
-				out = append(out, backup.RevokedLease{ID: l.ID, TTL: l.TTL, Owner: l.Owner, Revision: l.Revision})
-			}
-			return out, err
-		},
-		Members: clusterView{n}.memberRecords, Auth: n.users.Save, Local: localSnapshot(n),
+		RevokedLeases: f.revokedLeases,
+		Members:       clusterView{n}.memberRecords, Auth: n.users.Save, Local: localSnapshot(n),
 		Settings: func(ctx context.Context) (map[string][]byte, error) {
 			all, err := n.client.CurrentSettings(ctx)
 			return setting.Portable(all), err
@@ -140,4 +134,9 @@ func (c clusterView) memberRecords(ctx context.Context) (out []etcdfile.Record, 
 		out = append(out, etcdfile.Record{Key: strconv.AppendUint(nil, uint64(m.ID), 16), Value: value})
 	}
 	return out, err
+}
+
+func (f *frontend) revokedLeases(ctx context.Context) ([]backup.RevokedLease, error) {
+	ended, err := f.leases.RecentlyEnded(ctx)
+	return backup.RevokedLeases(ended), err
 }

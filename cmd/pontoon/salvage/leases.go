@@ -7,7 +7,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -66,10 +65,7 @@ func (v *survivors) revokedLeases() (leases []backup.RevokedLease, _ error) {
 		if err != nil {
 			return nil, c.unusable(err)
 		}
-		for _, rec := range ended {
-			owner := leaseowner.FromProto(rec.Owner)
-			leases = append(leases, backup.RevokedLease{ID: rec.Id, TTL: rec.Ttl, Owner: owner, Revision: ids.Revision(rec.Ended)})
-		}
+		leases = append(leases, backup.RevokedLeases(ended)...)
 	}
 	return leases, nil
 }
