@@ -57,14 +57,14 @@ type NewerError struct{ Revision ids.Revision }
 
 func (e *NewerError) Error() string {
 	return fmt.Sprintf("the backup of revision %d is newer than the data from which this cluster was forced. If the original "+
-		"cluster is still running, remove the schedule here with pontoon backup schedule --off. Otherwise restore that backup, "+
-		"or supersede it with pontoon backup create --accept-loss", e.Revision)
+		"cluster is still running, remove the schedule here with pontoon backup schedule LOCATION --off. Otherwise restore that backup, "+
+		"or supersede it with pontoon backup create LOCATION --accept-loss", e.Revision)
 }
 
 // ErrInherited says that a forced cluster has not taken over a location from its predecessor.
 var ErrInherited = errors.New("this cluster was forced from one that may still be running, and a backup would lock that one " +
-	"out of the location. If the original cluster is gone, run pontoon backup create --accept-loss. In a drill, " +
-	"remove the schedule here with pontoon backup schedule --off, and use another location")
+	"out of the location. If the original cluster is gone, run pontoon backup create LOCATION --accept-loss. In a drill, " +
+	"remove the schedule here with pontoon backup schedule LOCATION --off, and use another location")
 
 // wrote reports whether a manifest is the predecessor's.
 func (p *predecessor) wrote(m *Manifest) bool { return slices.Contains(p.Origins, m.Origin) }

@@ -43,5 +43,5 @@ func (d *DataDir) checkForceFlagIsNew() error {
 		return nil
 	}
 	return flagerr.Invalid("force-new-cluster", "was already set at the last start, and the cluster has had other members since, so nothing was changed").
-		Fix("remove the flag to rejoin them; if they are lost, delete %s and start again", marker)
+		Fix("remove the flag to rejoin them; if they are lost, or this is a copy for a drill, delete %s and start again", marker)
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
@@ -48,7 +49,7 @@ func TestRestoreStopsSchedules(t *testing.T) {
 	r.does(0, "snapshot", "save", in("again.db"))
 	r.does(0, "backup", "create", in("again"))
 	r.does(0, "backup", "schedule", t.TempDir())
-	r.does(0, "backup", "schedule", "--off", "--name=far") // as the chart does while it has no location
+	r.says("named far is stopped", 0, "backup", "schedule", "--off", "--name=far") // as the chart does while it has no location
 	r.wantStopped(near, far)
 	r.says("Removed the stopped schedule", 0, "backup", "schedule", t.TempDir(), "--name=far")
 	r.wantStopped(near)
@@ -65,4 +66,29 @@ func TestRestoreStopsSchedules(t *testing.T) {
 	for _, source := range []string{"exported.db", "salvaged.db", "again.db", "again"} {
 		r.says(`(?s)is stopped.*is stopped`, 0, "import", in(source), "--data-dir", t.TempDir())
 	}
+}
+
+func TestRestoredScheduleStaysEncrypted(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+	identity, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	recipient := identity.Recipient().String()
+	snapshot := filepath.Join(t.TempDir(), "snapshot.db")
+	d := startDev(t, "--nodes=1")
+	r := &backupRun{t: t, cli: d.Client(t)}
+	r.put("k", "v")
+	r.does(0, "backup", "schedule", t.TempDir(), "--every=1h", "--recipient", recipient)
+	r.does(0, "snapshot", "save", snapshot)
+	d.Stop(t)
+
+	r = serveImport(t, snapshot)
+	r.put("ready", "")
+	location := t.TempDir()
+	r.says("is encrypted: pass --recipient "+recipient, 2, "backup", "schedule", location)
+	r.does(0, "backup", "schedule", location, "--no-encryption", "--dry-run")
+	r.does(0, "backup", "schedule", location, "--recipient", recipient)
+	r.wantStopped()
 }

@@ -210,8 +210,8 @@ func stoppedSchedules(settings map[string][]byte) (out []*pontoonpb.Problem) {
 		out = append(out, &pontoonpb.Problem{
 			Kind: overview.KindBackupStopped,
 			Text: fmt.Sprintf("a restore has stopped the backups to %s, which belongs to the original cluster", t.Location),
-			Remedy: "schedule backups to a new location with pontoon backup schedule, " +
-				"or remove this schedule with pontoon backup schedule --off",
+			Remedy: "schedule backups to a new location with pontoon backup schedule NEW-LOCATION, " +
+				"or remove this schedule with pontoon backup schedule LOCATION --off",
 		})
 	}
 	return out
@@ -257,7 +257,7 @@ func backupProblems(all []*job.Target, now time.Time) (out []*pontoonpb.Problem)
 		case t.Status.Error != "":
 			p.Kind = overview.KindBackupFailed
 			p.Text = fmt.Sprintf("backups to %s fail: %s", t.Location, t.Status.Error)
-			p.Remedy = "fix the cause and wait for the retry, or remove the schedule with pontoon backup schedule --off"
+			p.Remedy = "fix the cause and wait for the retry, or remove the schedule with pontoon backup schedule LOCATION --off"
 		case t.Overdue(now):
 			p.Kind = overview.KindBackupOverdue
 			p.Text = fmt.Sprintf("the backup to %s is overdue by %v", t.Location, t.Late(now).Round(time.Second))

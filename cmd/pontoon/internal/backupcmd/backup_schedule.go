@@ -115,6 +115,11 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 		if err != nil {
 			return err
 		}
+		if !isScheduled {
+			if err := checkStaysEncrypted(s, stopped); err != nil {
+				return err
+			}
+		}
 		location = spelling(location, aliases)
 		if err := vetLocation(ctx, a, cmd.ErrOrStderr(), location, aliases); err != nil {
 			return err
@@ -227,6 +232,20 @@ func (o *scheduleOptions) edited(fs *pflag.FlagSet, aliases []*job.Target) (*job
 	return &s, nil
 }
 
+// checkStaysEncrypted keeps a restored cluster from writing unencrypted backups by omission, if the original's were encrypted.
+func checkStaysEncrypted(s *job.Schedule, stopped []*job.Target) error {
+	if len(s.Recipients) > 0 || s.Plaintext {
+		return nil
+	}
+	for _, t := range stopped {
+		if recipients := t.Schedule.Recipients; len(recipients) > 0 {
+			return &cli.UsageError{Err: fmt.Errorf("the stopped schedule for %s is encrypted: pass --recipient %s, "+
+				"or --no-encryption to turn encryption off", t.Location, strings.Join(recipients, " --recipient "))}
+		}
+	}
+	return nil
+}
+
 // spelling returns the name of a location's settings. That is the one in use, unless the operator names
 // another region or other credentials.
 func spelling(location string, aliases []*job.Target) string {
@@ -280,15 +299,16 @@ func (o *scheduleOptions) unschedule(ctx context.Context, out io.Writer, a *cli.
 // unscheduleNamed removes the schedules that have a name, except that of one location. There may be none, so that a
 // deployment tool can repeat the command.
 func (o *scheduleOptions) unscheduleNamed(ctx context.Context, out io.Writer, a *cli.Conn, name, except string) error {
-	all, err := getTargets(ctx, a, cli.ToChange)
+	settings, err := a.AllSettingValues(ctx, cli.ToChange)
 	if err != nil {
 		return err
 	}
+	all := job.Targets(settings)
 	named := slices.DeleteFunc(job.Scheduled(all), func(t *job.Target) bool {
 		return t.Schedule.Name != name || except != "" && store.Identity(t.Location) == store.Identity(except)
 	})
 	if len(named) == 0 && except == "" {
-		fmt.Fprintf(out, "No schedule is named %s.\n", name)
+		fmt.Fprintln(out, notScheduledText(name, job.Stopped(settings)))
 	}
 	for _, t := range named {
 		if err := o.unschedule(ctx, out, a, all, t.Location); err != nil {
@@ -296,6 +316,17 @@ func (o *scheduleOptions) unscheduleNamed(ctx context.Context, out io.Writer, a 
 		}
 	}
 	return nil
+}
+
+// notScheduledText explains why --off --name has removed nothing. It spares stopped schedules, because the Helm chart runs it
+// while it has no location, and that must not end the reminder that backups have stopped.
+func notScheduledText(name string, stopped []*job.Target) string {
+	for _, t := range stopped {
+		if t.Schedule.Name == name {
+			return fmt.Sprintf("The schedule named %s is stopped. To remove it, run pontoon backup schedule %s --off.", name, t.Location)
+		}
+	}
+	return fmt.Sprintf("No schedule is named %s.", name)
 }
 
 // replacedBy returns the stopped schedules that a schedule replaces: those with its location or name or, if it is new, the only one.
@@ -370,7 +401,7 @@ func showSchedules(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 }
 
 func (l *scheduleTable) Print(w io.Writer, wide bool) error {
-	t := term.NewTable(w, wide, []string{"LOCATION", "SCHEDULE", "LAST", "STATE"}, "REVISION", "ID")
+	t := term.NewTable(w, wide, []string{"LOCATION", "SCHEDULE", "LAST", "STATE"}, "REVISION", "ID", "NAME")
 	for _, s := range l.Schedules {
 		last, state := "-", "ok"
 		if !s.Last.Time.IsZero() {
@@ -386,10 +417,10 @@ func (l *scheduleTable) Print(w io.Writer, wide bool) error {
 		case s.Last.Time.IsZero():
 			state = "pending"
 		}
-		t.Row(s.Place, ScheduleText(&s.Schedule), last, state, s.Last.Revision, s.ID)
+		t.Row(s.Place, ScheduleText(&s.Schedule), last, state, s.Last.Revision, s.ID, cmp.Or(s.Schedule.Name, "-"))
 	}
 	for _, s := range l.Stopped {
-		t.Row(s.Place, ScheduleText(&s.Schedule), "-", "stopped", "-", s.ID)
+		t.Row(s.Place, ScheduleText(&s.Schedule), "-", "stopped", "-", s.ID, cmp.Or(s.Schedule.Name, "-"))
 	}
 	return t.End()
 }
