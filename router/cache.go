@@ -41,8 +41,6 @@ type Route struct {
 	leaderless atomic.Uint64
 	// lookedUp is when the directory was last asked because of them.
 	lookedUp atomic.Pointer[time.Time]
-	// hubUntil is the txnRouter.seq until which all transactions on the range go to the hub.
-	hubUntil atomic.Int64
 }
 
 // confirmLeader records that a node has responded as the range's leader. Only a wrong guess returns a hint, so the leader

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/breaker"
@@ -42,7 +43,7 @@ type Client struct {
 	exposed  *exposed
 	streams  openStreams
 	confirms *confirmer
-	txns     *txnRouter
+	serving  atomic.Int64 // see ForwardedBytes
 	multi    *multicall.Client
 	scans    scanSlots
 	disk     diskread.Gate
@@ -71,7 +72,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	c.breakers = breaker.New(breaker.Config{
 		Ranges: c, Alive: c.Alive, MayBeLeaderless: c.MayBeLeaderless, Timeout: c.timeout, Tasks: c.probes, Logger: cfg.Logger,
 	})
-	c.txns, c.multi = &txnRouter{client: c, writers: map[string]int{}}, newMultiClient(c.sender)
+	c.multi = newMultiClient(c.sender)
 	c.cache, c.seen = newCache(cfg.Node), &watermarks{}
 	c.exposed = &exposed{cache: c.cache, ranges: c.ranges}
 	c.scans.mu.free = runtime.GOMAXPROCS(0)

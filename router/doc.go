@@ -84,8 +84,8 @@
 //	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads
 //	exposed.go       what clients have seen, for reads without quorum; restart.go keeps it across a restart
 //	rotxn.go         a Txn over several ranges that only reads
-//	forward.go       has the leader of the deciding range coordinate a cross-range Txn or a revocation
-//	hub.go           chooses the coordinator of a Txn; steps.go sends a step to many ranges, one call per node
+//	forward.go       has another node coordinate a cross-range Txn or a revocation
+//	steps.go         sends a step to many ranges, one call per node
 //	txnnet.go        steps of transactions and leases; change.go: changes of the ranges themselves
 //	call.go          calls to other nodes; claims.go: claims for watchers
 //	slow.go          the log of slow requests

@@ -21,7 +21,7 @@ import (
 // A multi-step request is forwarded to the leader of the range that decides it, which coordinates it with local
 // calls. The client's node still checks permissions and quotas, and writes the audit record.
 //
-// Under load or contention, a transaction has another coordinator: see hub.go.
+// Under load or contention, package txn sends a transaction to the hub instead.
 
 const (
 	// forwardAttempts allows for one outdated leader hint and one change of users and roles.
@@ -50,6 +50,46 @@ func (c *Client) Forward(
 		return r, leader
 	}
 	return c.forward(ctx, toLeader, kind, req, reply, &pontoonpb.RangeReply{})
+}
+
+// ForwardToLeader implements txn.Forwarder.
+func (c *Client) ForwardToLeader(ctx context.Context, key []byte, op proto.Message) (resp proto.Message, done bool, err error) {
+	kind, resp := txnCall(op)
+	done, err = c.Forward(ctx, key, kind, op, resp)
+	return resp, done, err
+}
+
+// ForwardToHub implements txn.Forwarder.
+func (c *Client) ForwardToHub(ctx context.Context, op proto.Message) (resp proto.Message, spare, done bool, err error) {
+	kind, resp := txnCall(op)
+	hub := c.Hub()
+	toHub := func() (*Route, ids.NodeID) { return nil, hub }
+	var envelope pontoonpb.RangeReply
+	done, err = c.forward(ctx, toHub, kind, op, resp, &envelope)
+	return resp, envelope.Spare, done, err
+}
+
+// txnCall returns the kind of a Txner's request, and an empty response.
+func txnCall(op proto.Message) (pontoonpb.RangeCall_Kind, proto.Message) {
+	if _, ok := op.(*pb.DeleteRangeRequest); ok {
+		return pontoonpb.RangeCall_DELETE_RANGE, &pb.DeleteRangeResponse{}
+	}
+	return pontoonpb.RangeCall_TXN, &pb.TxnResponse{}
+}
+
+// Hub implements txn.Forwarder.
+func (c *Client) Hub() ids.NodeID { return c.sequencer.SequencerNode() }
+
+// ForwardedBytes implements txn.Forwarder.
+func (c *Client) ForwardedBytes() int64 { return c.serving.Load() }
+
+// ProbableLeader implements txn.Forwarder.
+func (c *Client) ProbableLeader(key []byte) (*ids.Descriptor, ids.NodeID) {
+	r := c.cache.lookup(key)
+	if r == nil {
+		return nil, 0
+	}
+	return r.desc, c.leaders.of(r, 0)
 }
 
 // placementGroup addresses the calls to the hub, which leads that group.
@@ -131,6 +171,8 @@ func (c *Client) sendForwarded(ctx context.Context, to ids.NodeID, call []byte, 
 type Coordinators struct {
 	// Txn is Txner.Execute. It fails without effect if the response to a write would exceed responseMax bytes.
 	Txn func(ctx context.Context, op proto.Message, spans eval.Spans, responseMax int) (proto.Message, error)
+	// Spare reports whether this node, as the hub, wants more transactions.
+	Spare func() bool
 	// Revoke revokes a lease.
 	Revoke func(context.Context, *pontoonpb.MarkLeaseRequest) (*pontoonpb.MarkLeaseReply, error)
 }
@@ -160,8 +202,8 @@ func (c *Client) serveForwarded(ctx context.Context, with Coordinators, payload 
 		return nil, &ids.UnavailableError{Range: id, Reason: "no memory for a forwarded request"}
 	}
 	defer g.Done()
-	c.txns.serving.Add(size)
-	defer c.txns.serving.Add(-size)
+	c.serving.Add(size)
+	defer c.serving.Add(-size)
 	pass := delegate.NewPass(call.Auth)
 	// Under overload, the queue would otherwise fill with requests whose clients have given up and retried.
 	timeout := c.timeout + decisionGrace
@@ -184,7 +226,7 @@ func (c *Client) serveForwarded(ctx context.Context, with Coordinators, payload 
 	case len(body) > forwardedBytesMax: // so it was read-only: a write would have failed on responseMax
 		return nil, &ids.UnavailableError{Range: id, Reason: "the response is too large to forward"}
 	}
-	return proto.Marshal(&pontoonpb.RangeReply{Response: body, Spare: c.txns.spare()})
+	return proto.Marshal(&pontoonpb.RangeReply{Response: body, Spare: with.Spare()})
 }
 
 func (with Coordinators) execute(ctx context.Context, call *pontoonpb.RangeCall) (proto.Message, error) {

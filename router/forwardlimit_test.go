@@ -22,6 +22,7 @@ func TestStuckForwardsSpareReads(t *testing.T) {
 		stuck := make(chan struct{})
 		defer close(stuck)
 		handle := c.Nodes[2].Client.HandleForward(router.Coordinators{
+			Spare: func() bool { return true },
 			Revoke: func(context.Context, *pontoonpb.MarkLeaseRequest) (*pontoonpb.MarkLeaseReply, error) {
 				<-stuck
 				return &pontoonpb.MarkLeaseReply{}, nil
@@ -52,6 +53,7 @@ func TestForwardCarriesDeadline(t *testing.T) {
 			left <- time.Until(deadline)
 		}
 		handle := c.Nodes[3].Client.HandleForward(router.Coordinators{
+			Spare: func() bool { return true },
 			Txn: func(ctx context.Context, _ proto.Message, _ eval.Spans, _ int) (proto.Message, error) {
 				note(ctx)
 				return &pb.TxnResponse{}, nil

@@ -192,7 +192,7 @@ func (c *Client) overSeveral(ctx context.Context, m *Mutation, t *timing) (proto
 	// Leave time for the response to a Commit that is sent at the last moment.
 	timed, cancel := context.WithDeadline(ctx, t.start.Add(c.timeout+decisionGrace))
 	defer cancel()
-	resp, err := c.txns.execute(timed, m, spans)
+	resp, err := m.Txner.Execute(timed, m.Op, spans)
 	if err != nil {
 		return nil, TxnError(ctx, err)
 	}

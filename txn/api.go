@@ -40,6 +40,8 @@ type Config struct {
 	View func(ctx context.Context, op proto.Message, spans []ids.Span, fn func(eval.Pager) error) error
 	// Steps is Net.Step for many ranges, with one call to each node.
 	Steps func(context.Context, multicall.Round)
+	// Forwarder sends transactions to other coordinators.
+	Forwarder Forwarder
 	// Breakers are the circuit breakers that the services of a node share.
 	Breakers *breaker.Set
 	// Memory limits the memory of responses.
@@ -97,6 +99,21 @@ type Net interface {
 	MayBeLeaderless(key []byte) bool
 	// Pace returns the node's meter, which batches and recovery adapt to.
 	Pace() *pace.Meter
+}
+
+// Forwarder has other nodes coordinate transactions. All methods may be called concurrently.
+type Forwarder interface {
+	// ProbableLeader returns the cached range of a key, or nil, and the node that a request for it would be sent to.
+	ProbableLeader(key []byte) (*ids.Descriptor, ids.NodeID)
+	// Hub returns the sequencer's node, or 0 if that is unknown.
+	Hub() ids.NodeID
+	// ForwardToLeader has the leader of a key's range coordinate a request. If done is false, the request has had no effect.
+	// Otherwise err is the request's own error, or an *ids.AmbiguousError if the reply was lost.
+	ForwardToLeader(ctx context.Context, key []byte, op proto.Message) (resp proto.Message, done bool, err error)
+	// ForwardToHub is ForwardToLeader for the hub. With a response, it returns the hub's Service.HasSpareCapacity.
+	ForwardToHub(ctx context.Context, op proto.Message) (resp proto.Message, spare, done bool, err error)
+	// ForwardedBytes returns the memory of the requests that this node is coordinating for others.
+	ForwardedBytes() int64
 }
 
 // Pusher tells a local range that holds a lock what the anchor has reported: if the undecided attempt commits, its

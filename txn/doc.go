@@ -1,5 +1,5 @@
-// Package txn coordinates transactions whose keys lie in several ranges. Package router chooses the node
-// on which it does so. It also recovers transactions whose coordinator is gone.
+// Package txn coordinates transactions whose keys lie in several ranges, and chooses the node on which it does
+// so. It also recovers transactions whose coordinator is gone.
 //
 // The package owns no replicated state. Locks and outcomes belong to the ranges (package rangegroup), and
 // rangegroup/eval decides what a request means. Net finds the leaders of ranges; package router
@@ -72,9 +72,10 @@
 // # Where to start reading
 //
 //	api.go       Config, and Net: what the package needs of the client of ranges
-//	execute.go   Execute: attempts until one succeeds, fails permanently or times out
+//	dispatch.go  which node coordinates a transaction, and whether it may be batched
+//	execute.go   attempts until one succeeds, fails permanently or times out
 //	attempt.go   prepare and abort; decide.go: evaluate, commit, finish; resolve.go: spread and forget
-//	batcher.go   when transactions share an attempt; member.go: which; batch.go: how they are evaluated
+//	batcher.go   when transactions share an attempt; member.go: their state; batch.go: how they are evaluated
 //	anchor.go    which range may decide a batch; cohort.go and slow.go keep unrelated transactions apart
 //	placement.go batches that the placement group decides
 //	staged.go    large values that travel with the Prepares

@@ -77,11 +77,16 @@ type transaction struct {
 }
 
 // Execute executes a *pb.TxnRequest or *pb.DeleteRangeRequest that spans several ranges. The request must have been
-// validated.
+// validated. Another node may coordinate it.
 //
 // It returns etcd's gRPC errors for invalid requests, *ids.AmbiguousError if the outcome is unknown, and
 // *ids.UnavailableError, etcd's timeout or ctx's error if it timed out without effect.
 func (s *Service) Execute(ctx context.Context, op proto.Message, spans eval.Spans) (proto.Message, error) {
+	return s.dispatcher.execute(ctx, op, spans)
+}
+
+// executeHere coordinates a transaction of this node's client.
+func (s *Service) executeHere(ctx context.Context, op proto.Message, spans eval.Spans) (proto.Message, error) {
 	return s.ExecuteForwarded(ctx, op, spans, 0)
 }
 
@@ -98,7 +103,7 @@ func (t *transaction) tooLarge(r *eval.Result) bool {
 	return t.responseMax > 0 && proto.Size(r.Response) > t.responseMax
 }
 
-// ExecuteForwarded is Execute for another node's client. If the response to a write would exceed responseMax
+// ExecuteForwarded coordinates a transaction for another node's client. If the response to a write would exceed responseMax
 // bytes, it fails without effect with an *ids.UnavailableError.
 func (s *Service) ExecuteForwarded(
 	ctx context.Context, op proto.Message, spans eval.Spans, responseMax int,

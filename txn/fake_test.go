@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
 )
 
 // newService is New, with a fake for each dependency that cfg lacks. No node is removed.
@@ -31,6 +32,7 @@ func newService(cfg Config, net Net, pusher Pusher) (*Service, error) {
 			return nil, errors.New("fake: there is no placement group")
 		}
 	}
+	cfg.Forwarder = noForwarder{}
 	var s *Service
 	cfg.Steps = func(ctx context.Context, r multicall.Round) { stepEach(ctx, s.net, r) }
 	if cfg.Memory == nil {
@@ -67,3 +69,18 @@ type bareNet struct{ Net }
 
 func (bareNet) MayBeLeaderless([]byte) bool { return true }
 func (bareNet) Pace() *pace.Meter           { return new(pace.Meter) }
+
+// noForwarder reaches no other node, so each coordinates its own transactions.
+type noForwarder struct{}
+
+func (noForwarder) ProbableLeader([]byte) (*ids.Descriptor, ids.NodeID) { return nil, 0 }
+func (noForwarder) Hub() ids.NodeID                                     { return 0 }
+func (noForwarder) ForwardedBytes() int64                               { return 0 }
+
+func (noForwarder) ForwardToLeader(context.Context, []byte, proto.Message) (_ proto.Message, done bool, _ error) {
+	return nil, false, nil
+}
+
+func (noForwarder) ForwardToHub(context.Context, proto.Message) (_ proto.Message, spare, done bool, _ error) {
+	return nil, false, false, nil
+}

@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/rangegroup/eval"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -57,24 +55,17 @@ func (t *transaction) takeTurn(ctx, prepare context.Context) turn {
 	}
 }
 
-// newMember returns nil for a transaction that could make a batch large or slow.
+// newMember returns nil for a transaction that has to run alone.
 func newMember(prepare context.Context, t *transaction) *member {
-	p := &t.plan
-	wide := func(s ids.Span) bool { return !s.Single() }
-	crosses := func(s ids.Span) bool { d := rangeOf(t.ranges, s.Start); return d == nil || !d.Span.Covers(s) }
-	doubtful := func(a eval.Attachment) bool { return t.s.net.MayBeLeaderless(ids.LeaseKey(a.Lease)) }
-	if _, ok := t.op.(*pb.TxnRequest); !ok || len(p.Writes) == 0 || p.Named ||
-		slices.ContainsFunc(p.Writes, wide) || slices.ContainsFunc(t.attachments, doubtful) {
+	keys := len(t.plan.Reads) + len(t.plan.Writes)
+	weight := max(proto.Size(t.op), keyWeight*keys)
+	if !t.mayBatch(weight) {
 		return nil
 	}
-	m := &member{t: t, prepare: prepare, readsSpan: slices.ContainsFunc(p.Reads, wide), turn: make(chan turn, 1)}
-	m.deadline, _ = prepare.Deadline()
-	m.weight = max(proto.Size(t.op), keyWeight*(len(p.Reads)+len(p.Writes)))
-	if m.weight > memberWeightMax || rangeOf(t.ranges, t.anchor) == nil ||
-		slices.ContainsFunc(p.Writes, crosses) || slices.ContainsFunc(p.Reads, crosses) {
-		return nil
+	deadline, _ := prepare.Deadline()
+	return &member{
+		t: t, prepare: prepare, deadline: deadline, weight: weight, readsSpan: hasWideSpan(t.plan.Reads), turn: make(chan turn, 1),
 	}
-	return m
 }
 
 // keyLocks counts the readers and writers of keys. A span counts as its first key: a conflict that is missed here is

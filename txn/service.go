@@ -48,6 +48,8 @@ type Service struct {
 	log     *zap.Logger
 	metrics *metrics
 
+	dispatcher *dispatcher
+
 	work    *tasks.Group
 	slots   chan struct{}   // a token for each transaction that is being coordinated
 	stop    context.Context // canceled when Close starts, which aborts preparing attempts
@@ -89,6 +91,7 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	}
 	s.stop, s.halt = context.WithCancel(context.Background())
 	s.metrics = newMetrics(cfg.Registerer, s)
+	s.dispatcher = newDispatcher(&cfg, net.Pace(), s.executeHere)
 	s.peers.init(s)
 	s.recovery.init()
 	return s, nil

@@ -140,7 +140,7 @@ func (s *swarm) setThresholds() (lowered []string) {
 		threshold.Set("pipeline.spanDeletionPieceDefault", 2)
 	}
 	if s.on["shared-batches"] { // a few clients must be enough to share a coordinator and its batches
-		threshold.Set("router.txnsCrowd", 1)
+		threshold.Set("txn.txnsCrowd", 1)
 		threshold.Set("txn.flightsCrowd", 3)
 		threshold.Set("txn.batchWeight", 2<<20)
 	}

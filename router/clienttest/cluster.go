@@ -276,7 +276,7 @@ type sequencer struct{ n *Node }
 
 func (s sequencer) Pace() *pace.Meter { return &s.n.Meter }
 
-func (s sequencer) SequencerNode() ids.NodeID { return s.n.Hub }
+func (s sequencer) SequencerNode() ids.NodeID { return 0 }
 
 func (s sequencer) Silent() time.Duration { return 0 }
 

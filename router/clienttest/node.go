@@ -54,7 +54,6 @@ type Node struct {
 	Handlers map[router.CallKind]Handler
 
 	Fence       uint64      // the Claim.Fence of the node's claims
-	Hub         ids.NodeID  // where this node believes the sequencer to run; 0: unknown
 	Stalled     ids.RangeID // a range whose replica on this node applies nothing
 	Ignorant    bool        // LocalClaim derives no claim from a replica's applied state
 	Dead        atomic.Bool // other nodes do not hear from this one

@@ -100,7 +100,7 @@ func (n *Node) openFrontend() (err error) {
 		Node: n.id.Node, Incarnation: n.incarnation, SlowRequest: c.SlowRequest, Timeout: timeout,
 		Clock: c.Clock, Gone: n.peers.Rejects, Logger: n.log, Registerer: c.Registerer, Step: c.TxnStep,
 		View: f.client.View, Steps: f.client.Steps, Memory: n.memory,
-		Breakers: f.client.Breakers(), Decide: n.client.Decide,
+		Breakers: f.client.Breakers(), Decide: n.client.Decide, Forwarder: f.client,
 	}, f.client, n.ranges)
 	if err != nil {
 		return err
@@ -430,7 +430,7 @@ func (f *frontend) close() error {
 
 // forwardHandler serves the transactions and revocations that this node coordinates for others.
 func (f *frontend) forwardHandler() transport.Handler {
-	with := router.Coordinators{Txn: f.txns.ExecuteForwarded, Revoke: f.leases.RevokeForwarded}
+	with := router.Coordinators{Txn: f.txns.ExecuteForwarded, Spare: f.txns.HasSpareCapacity, Revoke: f.leases.RevokeForwarded}
 	return f.tracer.Serve(f.client.HandleForward(with))
 }
 
