@@ -5,11 +5,13 @@ import (
 	"errors"
 	"math"
 	"math/rand/v2"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/client"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 )
@@ -34,13 +36,15 @@ type operation struct {
 	putShare float64 // the share of puts; the others are gets
 	// update follows each get with a compare-and-put. The pair counts once, even if another caller has won.
 	update bool
+	// txn replaces all that with a Txn that compares one key, and puts it and another.
+	txn bool
 }
 
 func (op operation) drawPut() bool { return rand.Float64() < op.putShare }
 
 // writeShare returns the share of the operations that write.
 func (op operation) writeShare() float64 {
-	if op.update {
+	if op.update || op.txn {
 		return 1
 	}
 	return op.putShare
@@ -53,6 +57,27 @@ type target struct {
 }
 
 func (t target) drawKey() string { return t.keys[rand.IntN(len(t.keys))] }
+
+// txnNamesPerKey gives Txns more names than the target has keys. Otherwise thousands of callers would often conflict, which is
+// the subject of the mode contention.
+const txnNamesPerKey = 10
+
+// drawTxn returns a Txn of two random keys, whose compare always holds.
+func (t target) drawTxn(value []byte) *pb.TxnRequest {
+	keys := distinct(2, func() string { return t.drawKey() + strconv.Itoa(rand.IntN(txnNamesPerKey)) })
+	always := &pb.Compare{
+		Key:         []byte(keys[0]),
+		Target:      pb.Compare_VERSION,
+		Result:      pb.Compare_LESS,
+		TargetUnion: &pb.Compare_Version{Version: math.MaxInt32},
+	}
+	txn := &pb.TxnRequest{Compare: []*pb.Compare{always}}
+	for _, key := range keys {
+		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key), Value: value}}
+		txn.Success = append(txn.Success, &pb.RequestOp{Request: put})
+	}
+	return txn
+}
 
 var errKeyMissing = errors.New("a get did not return its key")
 
@@ -126,14 +151,18 @@ func (g *generator) runClient(ctx context.Context, d driver, t target, callers i
 		defer cancel()
 		for ctx.Err() == nil {
 			began := time.Now()
-			err := g.perform(ctx, cl, t.drawKey())
+			err := g.perform(ctx, cl, t)
 			g.record(time.Since(began), err)
 		}
 	})
 }
 
 // perform does one operation through etcd's client.
-func (g *generator) perform(ctx context.Context, cl *clientv3.Client, key string) error {
+func (g *generator) perform(ctx context.Context, cl *clientv3.Client, t target) error {
+	if g.txn {
+		return failure(clientv3.RetryKVClient(cl).Txn(ctx, t.drawTxn([]byte(g.value))))
+	}
+	key := t.drawKey()
 	if g.drawPut() {
 		return failure(cl.Put(ctx, key, g.value))
 	}

@@ -46,7 +46,8 @@ func (s *fakeKV) Put(_ context.Context, req *pb.PutRequest) (*pb.PutResponse, er
 func (s *fakeKV) Txn(_ context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	compare := req.Compare[0]
 	comparesRead := compare.Target == pb.Compare_MOD && compare.GetModRevision() == fakeRevision
-	if !comparesRead || string(req.Success[0].GetRequestPut().GetValue()) != s.value {
+	writesTwo := len(req.Success) == 2 && string(req.Success[0].GetRequestPut().GetKey()) != string(req.Success[1].GetRequestPut().GetKey())
+	if !comparesRead && !writesTwo || string(req.Success[0].GetRequestPut().GetValue()) != s.value {
 		return nil, errors.New("wrong transaction")
 	}
 	s.txns.Add(1)
@@ -81,6 +82,7 @@ func TestDriversSendTheSameCalls(t *testing.T) {
 			{putShare: 1}:   "gets false, puts true, txns false",
 			{putShare: 0.5}: "gets true, puts true, txns false",
 			{update: true}:  "gets true, puts false, txns true",
+			{txn: true}:     "gets false, puts false, txns true",
 		} {
 			fake, ended := generate(t, d, op, "present")
 			gets, puts, txns := fake.gets.Load(), fake.puts.Load(), fake.txns.Load()
@@ -91,7 +93,7 @@ func TestDriversSendTheSameCalls(t *testing.T) {
 				t.Errorf("driver %d, %+v: %v", d, op, *err)
 			}
 			served := gets + puts
-			if op.update {
+			if op.update || op.txn {
 				served = txns
 			}
 			if ended.succeeded() > served {

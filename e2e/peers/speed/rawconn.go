@@ -23,7 +23,7 @@ const (
 	putMethod   = "/etcdserverpb.KV/Put"
 	txnMethod   = "/etcdserverpb.KV/Txn"
 
-	// rawValueMax keeps every message within one frame and its stream's initial window.
+	// rawValueMax keeps every message, even one with two values, within one frame and its stream's initial window.
 	rawValueMax = 8000
 	// messagePrefix is the size of the compression flag and the length that precede a gRPC message.
 	messagePrefix = 5
@@ -134,9 +134,12 @@ func (c *rawConn) run(callers int) error {
 func (c *rawConn) beginOperation(call *rawCall) {
 	call.key = append(call.key[:0], c.target.drawKey()...)
 	call.began = time.Now()
-	if c.drawPut() {
+	switch {
+	case c.txn:
+		c.enqueue(call, txnMethod, c.target.drawTxn(c.value))
+	case c.drawPut():
 		c.enqueue(call, putMethod, &pb.PutRequest{Key: call.key, Value: c.value})
-	} else {
+	default:
 		c.enqueue(call, rangeMethod, &pb.RangeRequest{Key: call.key})
 	}
 }

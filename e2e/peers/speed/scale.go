@@ -29,12 +29,15 @@ type scaleLoad struct {
 	title string // of its panel in the chart; "": it has none
 	operation
 	driver driver
+	// splitByHand is for a load that placement would keep in one range. It runs on spreadLayout instead of grownLayout.
+	splitByHand bool
 }
 
 var scaleLoads = []scaleLoad{
 	{name: "put", title: "Puts", operation: operation{putShare: 1}},
 	{name: "update", title: "Updates", operation: operation{update: true}},
 	{name: "get", title: "Gets"},
+	{name: "txn", title: "Txns, split by hand", operation: operation{txn: true}, splitByHand: true},
 	{name: "mixed", operation: operation{putShare: 0.05}},
 	{name: "client-update", operation: operation{update: true}, driver: optionDriver},
 	{name: "client-get", driver: optionDriver},
@@ -46,7 +49,7 @@ var scaleLoads = []scaleLoad{
 // A row is a load with random keys, or, if its name has tenantRow as a prefix, with partitioned keys.
 const (
 	tenantRow        = "tenant-"
-	defaultScaleRows = "put,update,get,mixed,tenant-put,tenant-update,tenant-get,tenant-mixed,client-update,client-get"
+	defaultScaleRows = "put,update,get,txn,mixed,tenant-put,tenant-update,tenant-get,tenant-mixed,client-update,client-get"
 )
 
 // The layouts say how the keys of a system get to its nodes.
@@ -180,6 +183,8 @@ func (o *options) systemsOf(nodes int) []system {
 	layouts := o.scale.layouts()
 	if nodes == scaleReplicas {
 		layouts = []string{grownLayout} // there is nothing to place
+	} else if slices.Contains(layouts, grownLayout) && !slices.Contains(layouts, spreadLayout) {
+		layouts = append(layouts, spreadLayout) // see scaleLoad.splitByHand
 	}
 	partitioned := nodes == o.nodes && nodes > scaleReplicas && nodes%scaleReplicas == 0
 	if partitioned {
@@ -203,16 +208,27 @@ func (o *options) loadsOf(s system) (loads []scaleLoad) {
 	for _, l := range scaleLoads {
 		// The keys of separate clusters are always partitioned, so one measurement is the control of both rows.
 		controlsTenants := s.layout == separateLayout && o.selected(tenantRow+l.name)
-		if o.selected(s.row(l)) || controlsTenants {
+		if (o.selected(s.row(l)) || controlsTenants) && o.suits(s, l) {
 			loads = append(loads, l)
 		}
 	}
 	return loads
 }
 
+// suits reports whether a system's layout is one on which a load is measured.
+func (o *options) suits(s system, l scaleLoad) bool {
+	switch {
+	case s.layout == grownLayout && s.nodes > scaleReplicas:
+		return !l.splitByHand
+	case s.handMade():
+		return l.splitByHand || slices.Contains(o.scale.layouts(), s.layout)
+	}
+	return true
+}
+
 // windowsOf returns how often a cell is measured. Those that only give context get a single window.
 func (o *options) windowsOf(c cell) int {
-	hasTarget := scaleTargets[c.load.name] > 0 && c.callers == targetCallers
+	hasTarget := (scaleTargets[c.load.name] > 0 || c.load.splitByHand) && c.callers == targetCallers
 	comparesVariants := o.old != "" || o.scale.layoutList != grownLayout
 	if c.store != "etcd" && (hasTarget || comparesVariants) {
 		return o.scale.windows

@@ -33,9 +33,11 @@ func (r *scaleResults) addPuts(s system, rates ...float64) {
 
 func TestLineups(t *testing.T) {
 	for line, want := range map[string]string{
-		"scale":                                    "[[9 nodes 9 nodes, tenants 3x3 pontoon] [6 nodes] [3 nodes] [3x3 etcd]]",
+		"scale":                                    "[[9 nodes 9 nodes, spread 9 nodes, tenants 3x3 pontoon] [6 nodes 6 nodes, spread] [3 nodes] [3x3 etcd]]",
+		"scale -only txn":                          "[[9 nodes, spread 3x3 pontoon] [6 nodes, spread] [3 nodes] [3x3 etcd]]",
+		"scale -only put":                          "[[9 nodes 3x3 pontoon] [6 nodes] [3 nodes] [3x3 etcd]]",
 		"scale -only tenant-get -skip-etcd":        "[[9 nodes, tenants 3x3 pontoon]]",
-		"scale -nodes 3,4 -old FILE":               "[[4 nodes 4 nodes, -old] [3 nodes 3 nodes, -old]]",
+		"scale -nodes 3,4 -old FILE":               "[[4 nodes 4 nodes, -old 4 nodes, spread 4 nodes, spread, -old] [3 nodes 3 nodes, -old]]",
 		"tune -nodes 3,6 -layout spread,reserved":  "[[6 nodes, spread 6 nodes, reserved 2x3 pontoon] [3 nodes]]",
 		"tune -old FILE -skip-separate -only put":  "[[9 nodes, spread 9 nodes, spread, -old]]",
 		"tune -nodes 4 -only tenant-put -old FILE": "[]",
@@ -78,6 +80,23 @@ func TestScaleVerdicts(t *testing.T) {
 		fmt.Fprint(&out, err)
 		if (err == nil) != (tc.want == "") || !strings.Contains(out.String(), tc.want) {
 			t.Errorf("%s: want %q in:\n%s", tc.name, tc.want, &out)
+		}
+	}
+}
+
+// Txns are judged and drawn with the layout that is made by hand.
+func TestSplitTxnsHaveGoalAndBar(t *testing.T) {
+	txnLoad := scaleLoads[slices.IndexFunc(scaleLoads, func(l scaleLoad) bool { return l.txn })]
+	spread := cell{system{"pontoon", 9, spreadLayout}, txnLoad, targetCallers}
+	for rate, passes := range map[float64]bool{2050: false, 2150: true} {
+		r := resultsOf(t, "scale")
+		r.add(spread, window{perSecond: rate, quota: 10})
+		r.add(cell{etcdNine, txnLoad, targetCallers}, window{perSecond: 3 * 700, quota: 10})
+		if err := judge(&strings.Builder{}, r.figures(), false); (err == nil) != passes {
+			t.Errorf("%.0f Txns per second, against 700 for one etcd cluster: %v", rate, err)
+		}
+		if point := r.chartPoint(spread); point == nil || point.Nodes != 9 {
+			t.Errorf("their place in the chart is %+v", point)
 		}
 	}
 }

@@ -22,8 +22,10 @@ const (
 	// The targets hold for this many nodes with quotas, and callers per node.
 	targetNodes, targetCallers = 9, 500
 
-	etcdGoal = 2    // of each row with a target, as a multiple of the rate of separate etcd clusters
-	oldGoal  = 0.95 // of every row, as a share of the rate of -old
+	etcdGoal = 2 // of each row with a target, as a multiple of the rate of separate etcd clusters
+	// splitGoal replaces it for loads that are split by hand. That is three times the rate of a single etcd cluster.
+	splitGoal = 1
+	oldGoal   = 0.95 // of every row, as a share of the rate of -old
 )
 
 // cell is a load on a system, with a number of callers per node.
@@ -113,14 +115,14 @@ func (r *scaleResults) chartPoint(c cell) *chartPoint {
 	point := &chartPoint{
 		Work: c.load.title,
 		Etcd: c.store == "etcd",
-		Conditions: fmt.Sprintf("Each node has %s, %d callers and %d keys. Random keys, values of %d bytes, automatic placement",
+		Conditions: fmt.Sprintf("Each node has %s, %d callers and %d keys. Random keys, values of %d bytes, automatic placement unless noted",
 			quota, c.callers, r.o.keys, r.o.value),
 	}
-	switch c.layout {
-	case grownLayout:
+	switch {
+	case c.layout == grownLayout, c.layout == spreadLayout && c.load.splitByHand:
 		point.Nodes = c.nodes
 		point.Clusters = 1
-	case separateLayout:
+	case c.layout == separateLayout:
 		point.Nodes = scaleReplicas
 		point.Clusters = c.nodes / scaleReplicas
 	default:
@@ -161,12 +163,15 @@ func (r *scaleResults) controls(c cell) []control {
 	old := control{system: system{"old", c.nodes, c.layout}}
 	firstLayout := control{system: system{"pontoon", c.nodes, r.o.scale.layouts()[0]}}
 
-	if !c.handMade() && !r.o.quick {
+	splitByHand := c.layout == spreadLayout && c.load.splitByHand
+	if (splitByHand || !c.handMade()) && !r.o.quick {
 		old.goal = oldGoal
 		targetsApply := c.nodes == targetNodes && c.callers == targetCallers && r.o.quota > 0
 		if target := scaleTargets[c.row(c.load)]; targetsApply && target > 0 {
 			separate.goal = target
 			etcd.goal = etcdGoal
+		} else if targetsApply && splitByHand {
+			etcd.goal = splitGoal
 		}
 	}
 	if c.layout == tenantLayout {
