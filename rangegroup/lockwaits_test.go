@@ -20,8 +20,9 @@ import (
 // would show.
 //
 //	lock txn=N key=K [end=K] [shared]   Prepare; with wait=MS, one that limits its wait for locks
+//	                                    with node=N, one of that coordinator; with optional=(K,…), one that may skip these keys
 //	commit txn=N key=K [batch=N]        Commit, which writes the key once for each transaction of the batch
-//	abort txn=N                         Resolve without a commit
+//	abort txn=N [node=N]                Resolve without a commit
 //	yield txn=N                         what the coordinator of a wounded transaction sends
 //	put key=K                           a request of one range
 //	sleep for=D
@@ -69,6 +70,17 @@ func (s *lockScript) run(t *testing.T, d *datadriven.TestData) {
 		var ms uint64
 		d.MaybeScanArgs(t, "wait", &ms)
 		p.LockWaitMs = uint32(ms)
+		d.MaybeScanArgs(t, "node", &p.Attempt.Node)
+		var optional []string
+		d.MaybeScanArgs(t, "optional", &optional)
+		for _, other := range optional {
+			if other == key {
+				p.Optional = append(p.Optional, 0)
+				continue
+			}
+			p.Optional = append(p.Optional, uint32(len(p.Locks)))
+			p.Locks = append(p.Locks, &pontoonpb.TxnLock{Span: keys(other)[0], Exclusive: p.Locks[0].Exclusive})
+		}
 		op = p
 	case "commit":
 		c := commitOf(txn, s.tokens[txn])
@@ -80,7 +92,9 @@ func (s *lockScript) run(t *testing.T, d *datadriven.TestData) {
 		}
 		op = c
 	case "abort":
-		op = resolveOf(txn, "a", 0)
+		r := resolveOf(txn, "a", 0)
+		d.MaybeScanArgs(t, "node", &r.Attempt.Node)
+		op = r
 	case "yield":
 		op = &pontoonpb.YieldRequest{Attempt: attempt(txn)}
 	case "put":
@@ -124,6 +138,12 @@ func (s *lockScript) describe(r scripted) string {
 	case *pontoonpb.PrepareReply:
 		if s.tokens[r.txn] = m.Token; m.Refused {
 			return "refused: " + m.Reason
+		}
+		if len(m.Skipped) > 0 && m.Token == 0 {
+			return fmt.Sprint("skipped all, waited: ", m.Waited)
+		}
+		if len(m.Skipped) > 0 {
+			return fmt.Sprint("granted, skipped ", m.Skipped)
 		}
 		for _, rec := range m.Observations[0].Records {
 			return fmt.Sprintf("granted, reads %s@%d", rec.Value, rec.Mod)

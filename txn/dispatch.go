@@ -50,6 +50,9 @@ var (
 	// hubBytes is the memory of forwarded requests from which a saturated hub has enough of them for several
 	// coordinators: about 170 small transactions. With hubFull times as much, its batches cannot grow any more.
 	hubBytes = threshold.New("txn.hubBytes", 3<<20, 2<<10)
+	// contendedPercent is the share of a node's transactions that conflict with its others, from which all go to the hub. Those
+	// of the whole cluster then conflict several times as often, so that batches could no longer skip the locks.
+	contendedPercent = threshold.New("txn.contendedPercent", 1, 1)
 )
 
 const (
@@ -57,8 +60,6 @@ const (
 	// txnsRemembered is for how many transactions a node remembers load and conflicts. Those in progress do not show
 	// them, because the clients of a batch all return at once.
 	txnsRemembered = 256
-	// contendedShare is the share of conflicting transactions from which nearly every batch has one.
-	contendedShare = 0.01
 	// shedRounds is how many transactions each client sends before its node tries a busy hub again.
 	shedRounds = 64
 )
@@ -203,7 +204,7 @@ func (d *dispatcher) enterLocked(spans eval.Spans) (conflicts bool) {
 // on its ranges to the hub. On a slow network, only then does contention send it there.
 func (d *dispatcher) chooseScatteredLocked(involved bool) coordinator {
 	distant := d.distant()
-	contended := d.conflicts >= contendedShare && (involved || !distant)
+	contended := 100*d.conflicts >= float64(contendedPercent.Get()) && (involved || !distant)
 	crowded := d.seq < d.crowdedUntil
 	hubBusy := d.seq < d.shedUntil || d.atHub >= txnsCrowd.Get()+d.hubRoom
 	switch {

@@ -31,6 +31,7 @@
 //     decide, so it aborts by telling the participants.
 //   - The anchor of a batch is in a range of each member, or is the placement group (package decider). Transactions share
 //     a batch only if recent ones have linked their ranges.
+//   - A batch evaluates only the members for which it holds all locks.
 //   - After Commit the coordinator never aborts, because only the anchor decides then.
 //   - A Prepare whose outcome is unknown is never resent. The attempt is aborted, and the next one has a new ID.
 //   - An anchor that does not know an attempt has aborted it, if it had the attempt only in memory and was not rebuilt.
@@ -47,7 +48,8 @@
 // If the younger is itself waiting for a lock, it aborts (Yield) and retries with the same age. So the oldest
 // transaction always makes progress.
 //
-// Small transactions that conflict at one coordinator, or arrive while it is busy, share an attempt.
+// Small transactions that conflict at one coordinator, or arrive while it is busy, share an attempt. Such a batch skips
+// most locks that another coordinator has, and leaves out the members that need them.
 //
 // # Overload
 //
@@ -77,6 +79,7 @@
 //	attempt.go   prepare and abort; decide.go: evaluate, commit, finish; resolve.go: spread and forget
 //	batcher.go   when transactions share an attempt; member.go: their state; batch.go: how they are evaluated
 //	anchor.go    which range may decide a batch; cohort.go and slow.go keep unrelated transactions apart
+//	skip.go      leaves out the members whose keys another coordinator has locked
 //	placement.go batches that the placement group decides
 //	staged.go    large values that travel with the Prepares
 //	ranges.go    waits for stuck ranges

@@ -61,6 +61,7 @@ type transaction struct {
 	flight    *flight
 	stalled   []ids.Span // guarded by batcher.mu: the obstacles at which it counts as waiting
 	unbatched bool       // it counts in Service.unbatched
+	skips     int        // how many batches have left it out; a batch increments it before it sends the turn
 	// lockWait limits the wait for locks in one range. linger is how long its cleanup steps may wait for a shared
 	// log entry. Only batches set them.
 	lockWait, linger time.Duration

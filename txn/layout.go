@@ -21,6 +21,7 @@ type part struct {
 	desc     *ids.Descriptor // of its range
 	span     ids.Span        // the smallest span that holds its locks; it names the participant
 	locks    []*pontoonpb.TxnLock
+	optional []uint32 // positions in locks; see skip.go
 	observe  []observe
 	staged   [][]byte   // see staged.go
 	volatile bool       // its range need not log the locks

@@ -31,7 +31,7 @@ type member struct {
 type turn struct {
 	attemptResult
 	alone  bool
-	again  bool    // its ranges may have changed or be stuck
+	again  bool    // its batch has left it out, or its ranges may have changed or be stuck
 	flight *flight // if alone: the flight to end (land) after the first attempt; may be nil
 	timing *timing // the timings of the batch that executed the member
 }

@@ -19,7 +19,7 @@ type metrics struct {
 	outcomes, recoveries, placed                            *prometheus.CounterVec
 	phases                                                  *prometheus.HistogramVec
 	conflicts, retries, retried, waited, overtaken, aborted prometheus.Counter
-	unmet                                                   prometheus.Counter
+	unmet, leftOut                                          prometheus.Counter
 	unresolved, wounds, queries, nodeCalls, slowOne         prometheus.Counter
 	spreading                                               prometheus.Gauge
 }
@@ -56,6 +56,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 		waited:     counter("waited_total", "Transactions that waited for another transaction's locks."),
 		overtaken:  counter("overtaken_total", "Attempts already aborted by recovery or a leader change when their coordinator requested a decision."),
 		unmet:      counter("unmet_total", "Transactions whose comparisons failed and that were read without locks."),
+		leftOut:    counter("left_out_total", "Transactions that left a batch and queued again, because another node's transaction had locked one of their keys."),
 		aborted:    counter("aborted_total", "Attempts aborted by their coordinator."),
 		unresolved: counter("unresolved_total", "Participants that were not notified of an outcome and were left to recovery."),
 		wounds:     counter("wounds_total", "Notifications to attempts on this node that an older transaction is waiting for them."),
@@ -71,7 +72,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 	m.placed.WithLabelValues("declined")
 	if reg != nil {
 		reg.MustRegister(m.ranges, m.phases, m.outcomes, m.recoveries, m.conflicts, m.retries, m.retried, m.waited, m.overtaken, m.unmet,
-			m.aborted, m.unresolved, m.wounds, m.queries, m.nodeCalls, m.slowOne, m.spreading, m.batched, m.placed,
+			m.aborted, m.unresolved, m.wounds, m.queries, m.nodeCalls, m.slowOne, m.spreading, m.batched, m.placed, m.leftOut,
 			prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 				Namespace: namespace, Subsystem: subsystem, Name: "active_attempts",
 				Help: "Attempts coordinated by this node that are in flight, until the last participant responds.",

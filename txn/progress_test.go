@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -155,7 +156,11 @@ func TestBatchesBesideStalledRange(t *testing.T) {
 func TestStuckLocksInAllRanges(t *testing.T) {
 	loaded(t, time.Millisecond, func(t *testing.T, w *world) {
 		at(2, PointPreparedAll, func() { time.Sleep(6 * time.Second) })(&w.nodes[2].svc.cfg)
-		go func() { _, _ = execute(t.Context(), w, 2, putKeys("v", "b0", "q0")) }()
+		stuck := putKeys("v", "a")
+		for _, key := range []string{"b0", "q0"} { // a batch would skip the locks of single keys
+			stuck.Compare = append(stuck.Compare, &pb.Compare{Key: []byte(key), RangeEnd: []byte(key + "0"), TargetUnion: &pb.Compare_Version{}})
+		}
+		go func() { _, _ = execute(t.Context(), w, 2, stuck) }()
 		time.AfterFunc(2*time.Second, func() {
 			w.mu.Lock()
 			defer w.mu.Unlock()

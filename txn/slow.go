@@ -34,6 +34,7 @@ func (l lateRanges) observe(parts []*part) {
 	if slices.ContainsFunc(parts, func(p *part) bool { return p.reply.Waited }) {
 		return // waiting for a lock also delays the responses that share a call with it
 	}
+	parts = slices.DeleteFunc(slices.Clone(parts), (*part).skippedAll) // they have not logged an entry
 	now := time.Now()
 	maps.DeleteFunc(l, func(_ ids.RangeID, r lateness) bool { return now.Sub(r.at) > linkPeriod })
 	limit := l.firstLimit(parts)

@@ -411,10 +411,15 @@ func (w *world) prepareLocked(r *pontoonpb.PrepareRequest, done func(proto.Messa
 	if l.span = ids.Hull(spans...); r.Revoke != nil {
 		l.span = wire.SpanFromProto(r.RevokeSpan)
 	}
+	locks, skipped := w.skipLocked(r)
+	if len(skipped) > 0 && len(locks) == 0 {
+		done(&pontoonpb.PrepareReply{Skipped: skipped}, nil)
+		return
+	}
 	var leases worldLeasePart
 	relock := func() []*pontoonpb.TxnLock {
 		leases = w.leasePartLocked(r)
-		return append(slices.Clip(r.Locks), leases.locks...)
+		return append(slices.Clip(locks), leases.locks...)
 	}
 	waited := false
 	w.waitLocked(&waiter{
@@ -437,7 +442,7 @@ func (w *world) prepareLocked(r *pontoonpb.PrepareRequest, done func(proto.Messa
 			l.token, l.promised, l.commitAfter, l.seen = w.token, w.current, w.current, time.Now()
 			w.locks = append(w.locks, l)
 			reply := &pontoonpb.PrepareReply{Token: l.token, Floor: int64(l.commitAfter), Current: int64(w.current), Waited: waited,
-				NoLease: leases.absent, Revoked: leases.found}
+				NoLease: leases.absent, Revoked: leases.found, Skipped: skipped}
 			for _, o := range r.Observe {
 				seen := &pontoonpb.Observation{}
 				w.scanLocked(wire.SpanFromProto(o.Span), func(key string, v storage.Version) {
@@ -515,6 +520,7 @@ func (w *world) commitLocked(r *pontoonpb.CommitRequest) *pontoonpb.CommitReply 
 	}
 	participants := wire.SpansFromProto(r.Participants)
 	w.allLockedLocked(a, participants, "committed")
+	w.writesLockedLocked(a, r.Effects)
 	for _, p := range w.partsLocked(participants) {
 		if l := w.lockOf(a, p); l != nil && int64(l.promised) > r.Floor {
 			w.failLocked("%v commits with floor %d, but a participant promised %d", a, r.Floor, l.promised)

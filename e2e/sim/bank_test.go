@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -151,4 +152,28 @@ func TestBankFaults(t *testing.T) {
 			})
 		})
 	}
+	t.Run("rival batches", func(t *testing.T) {
+		seeds(t, func(t *testing.T, seed uint64) {
+			defer threshold.Reset()
+			setRivalBatchThresholds()
+			g := &gauges{}
+			c := New(t, Options{Seed: seed, Policy: node.LeadersSpread, Configure: g.configure})
+			b := c.OpenBank(BankOptions{Clients: 16, Think: 10 * time.Millisecond})
+			c.Nemesis(*durationFlag/2, AllFaults)
+			time.Sleep(*durationFlag / 10)
+			t.Log(b.CloseBank())
+			if g.sum(t, "pontoon_txn_left_out_total") == 0 {
+				t.Errorf("seed %d: no batch has left out a member", seed)
+			}
+			c.awaitNoRecords(t, 25*time.Second)
+		})
+	})
+}
+
+// setRivalBatchThresholds makes each node batch the transactions of a few clients by itself, as it does beside a saturated hub.
+func setRivalBatchThresholds() {
+	threshold.Set("txn.txnsCrowd", 1)
+	threshold.Set("txn.flightsCrowd", 3)
+	threshold.Set("txn.hubBytes", 0)
+	threshold.Set("txn.contendedPercent", 101)
 }

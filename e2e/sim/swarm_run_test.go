@@ -144,6 +144,9 @@ func (s *swarm) setThresholds() (lowered []string) {
 		threshold.Set("txn.flightsCrowd", 3)
 		threshold.Set("txn.batchWeight", 2<<20)
 	}
+	if s.on["rival-batches"] {
+		setRivalBatchThresholds()
+	}
 	return lowered
 }
 
@@ -222,6 +225,7 @@ func (r *swarmRun) startWorkloads() {
 		{"bursts", func() { r.every(2*time.Second, r.burst) }},
 		{"crowds", func() { r.every(2*time.Second, r.crowd) }},
 		{"chains", func() { r.every(2*time.Second, r.chain) }},
+		{"rival-batches", func() { r.every(2*time.Second, r.rivalBatches) }},
 		{"past-counts", func() { r.every(600*time.Millisecond, r.countPast) }},
 		{"compaction", func() { r.every(oneOf(r.rng, 2*time.Second, 4*time.Second, 4*time.Second), r.compact) }},
 		{"invalid-settings", func() { r.every(3*time.Second, r.putInvalidSetting) }},

@@ -23,6 +23,9 @@ func (s *swarm) drawTransactions(odds float64) {
 		enable("chains")
 		s.opt.Splits = max(s.opt.Splits, 3)
 	}
+	if s.on["chains"] && s.opt.Seed%2 == 0 {
+		s.use("rival-batches")
+	}
 	if !s.allows("applications") {
 		return // the rest needs ranges that keep their bounds
 	}
@@ -58,6 +61,30 @@ func (r *swarmRun) chain(ctx context.Context, n *Node, rng *rand.Rand) {
 		}
 		return req
 	})
+}
+
+// rivalBatches sends transactions to several nodes at once. They use so many keys that the batches of these nodes have only a few
+// in common, and leave out the members that need them.
+func (r *swarmRun) rivalBatches(ctx context.Context, _ *Node, rng *rand.Rand) {
+	const nodes, each, keys = 3, 8, 32
+	g := requestSource{r, rng}
+	padding := oneOf(rng, 0, 100)
+	put := func(i int) *pb.RequestOp {
+		req := r.paddedPut(swarmKey(i%keys*swarmKeys/keys), padding)
+		req.PrevKv = true
+		return asRequestOp(req)
+	}
+	var wg sync.WaitGroup
+	for range nodes {
+		n := oneOf(rng, r.c.staying()...)
+		for range each {
+			first := g.IntN(keys)
+			second := first + 1 + g.IntN(keys-1)
+			req := &pb.TxnRequest{Success: []*pb.RequestOp{put(first), put(second)}}
+			wg.Go(func() { r.send(ctx, n, req) })
+		}
+	}
+	wg.Wait()
 }
 
 func (r *swarmRun) paddedPut(key string, padding int) *pb.PutRequest {

@@ -578,7 +578,10 @@ type PrepareRequest struct {
 	// volatile keeps the locks only in the leader's memory. It is for the anchor's range, and for ranges that are only read.
 	Volatile bool `protobuf:"varint,14,opt,name=volatile,proto3" json:"volatile,omitempty"`
 	// staged are values that the transaction may write here. They are stored with the locks; see TxnWrite.staged.
-	Staged        [][]byte `protobuf:"bytes,15,rep,name=staged,proto3" json:"staged,omitempty"`
+	Staged [][]byte `protobuf:"bytes,15,rep,name=staged,proto3" json:"staged,omitempty"`
+	// optional has the positions, in locks, of those that the range may skip instead of waiting for another coordinator's
+	// transaction. A range is free to ignore it.
+	Optional      []uint32 `protobuf:"varint,16,rep,packed,name=optional,proto3" json:"optional,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -718,6 +721,13 @@ func (x *PrepareRequest) GetStaged() [][]byte {
 	return nil
 }
 
+func (x *PrepareRequest) GetOptional() []uint32 {
+	if x != nil {
+		return x.Optional
+	}
+	return nil
+}
+
 // LockHolder is a range leader with volatile locks. They hold until the sequencer's epoch ends or a later term registers.
 type LockHolder struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -847,11 +857,14 @@ type PrepareReply struct {
 	NoLease      []int64        `protobuf:"varint,9,rep,packed,name=no_lease,json=noLease,proto3" json:"no_lease,omitempty"` // those of attach that do not exist
 	// revoked are the keys to delete, without values. Where there are many only their number is told, and the whole of
 	// revoke_span is locked.
-	Revoked       *Observation `protobuf:"bytes,10,opt,name=revoked,proto3" json:"revoked,omitempty"`
-	Full          []*FullSpan  `protobuf:"bytes,11,rep,name=full,proto3" json:"full,omitempty"`         // what is locked exclusively of the prefixes whose quota is used up
-	Stuck         bool         `protobuf:"varint,12,opt,name=stuck,proto3" json:"stuck,omitempty"`      // with refused: lock_wait_ms has elapsed
-	Attached      []*LeaseName `protobuf:"bytes,13,rep,name=attached,proto3" json:"attached,omitempty"` // those of attach that exist
-	Holder        *LockHolder  `protobuf:"bytes,14,opt,name=holder,proto3" json:"holder,omitempty"`     // set for volatile locks outside the anchor's range
+	Revoked  *Observation `protobuf:"bytes,10,opt,name=revoked,proto3" json:"revoked,omitempty"`
+	Full     []*FullSpan  `protobuf:"bytes,11,rep,name=full,proto3" json:"full,omitempty"`         // what is locked exclusively of the prefixes whose quota is used up
+	Stuck    bool         `protobuf:"varint,12,opt,name=stuck,proto3" json:"stuck,omitempty"`      // with refused: lock_wait_ms has elapsed
+	Attached []*LeaseName `protobuf:"bytes,13,rep,name=attached,proto3" json:"attached,omitempty"` // those of attach that exist
+	Holder   *LockHolder  `protobuf:"bytes,14,opt,name=holder,proto3" json:"holder,omitempty"`     // set for volatile locks outside the anchor's range
+	// skipped has those of PrepareRequest.optional that were not taken. Observations of their keys are meaningless. If all locks
+	// were skipped, the range holds nothing for the attempt, and sets no other field but waited.
+	Skipped       []uint32 `protobuf:"varint,15,rep,packed,name=skipped,proto3" json:"skipped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -980,6 +993,13 @@ func (x *PrepareReply) GetAttached() []*LeaseName {
 func (x *PrepareReply) GetHolder() *LockHolder {
 	if x != nil {
 		return x.Holder
+	}
+	return nil
+}
+
+func (x *PrepareReply) GetSkipped() []uint32 {
+	if x != nil {
+		return x.Skipped
 	}
 	return nil
 }
@@ -2909,7 +2929,7 @@ const file_txn_proto_rawDesc = "" +
 	"\x05value\x18\x06 \x01(\fR\x05value\"P\n" +
 	"\vObservation\x12+\n" +
 	"\arecords\x18\x01 \x03(\v2\x11.pontoonpb.RecordR\arecords\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x03R\x05count\"\xcd\x04\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\"\xe9\x04\n" +
 	"\x0ePrepareRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12 \n" +
 	"\x03age\x18\x02 \x01(\v2\x0e.pontoonpb.AgeR\x03age\x12\x16\n" +
@@ -2928,7 +2948,8 @@ const file_txn_proto_rawDesc = "" +
 	"\robserve_bytes\x18\f \x01(\rR\fobserveBytes\x125\n" +
 	"\fattach_spans\x18\r \x03(\v2\x12.pontoonpb.KeySpanR\vattachSpans\x12\x1a\n" +
 	"\bvolatile\x18\x0e \x01(\bR\bvolatile\x12\x16\n" +
-	"\x06staged\x18\x0f \x03(\fR\x06staged\"Q\n" +
+	"\x06staged\x18\x0f \x03(\fR\x06staged\x12\x1a\n" +
+	"\boptional\x18\x10 \x03(\rR\boptional\"Q\n" +
 	"\n" +
 	"LockHolder\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
@@ -2936,7 +2957,7 @@ const file_txn_proto_rawDesc = "" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"=\n" +
 	"\tLeaseName\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"\xdd\x03\n" +
+	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"\xf7\x03\n" +
 	"\fPrepareReply\x12\x18\n" +
 	"\arefused\x18\x01 \x01(\bR\arefused\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
@@ -2952,7 +2973,8 @@ const file_txn_proto_rawDesc = "" +
 	"\x04full\x18\v \x03(\v2\x13.pontoonpb.FullSpanR\x04full\x12\x14\n" +
 	"\x05stuck\x18\f \x01(\bR\x05stuck\x120\n" +
 	"\battached\x18\r \x03(\v2\x14.pontoonpb.LeaseNameR\battached\x12-\n" +
-	"\x06holder\x18\x0e \x01(\v2\x15.pontoonpb.LockHolderR\x06holder\"Q\n" +
+	"\x06holder\x18\x0e \x01(\v2\x15.pontoonpb.LockHolderR\x06holder\x12\x18\n" +
+	"\askipped\x18\x0f \x03(\rR\askipped\"Q\n" +
 	"\bFullSpan\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x1d\n" +
 	"\n" +

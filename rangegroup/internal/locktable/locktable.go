@@ -244,6 +244,20 @@ func (t *Table[R]) Blocked(p *Party) bool {
 	return !t.waiting.find(p, func(o *Party) bool { return o.Age.Compare(p.Age) >= 0 })
 }
 
+// Contested reports whether a transaction of another coordinator than the attempt's holds or awaits a conflicting lock. To take
+// constant time, it considers only locks on single keys.
+func (t *Table[R]) Contested(a ids.Attempt, l Lock) bool {
+	if !l.Span.Single() {
+		return false
+	}
+	contests := func(o indexed) bool {
+		return o.conflicts(l) && !o.of.Plain() && o.of.Attempt.Node != a.Node
+	}
+	held := t.held.points[string(l.Span.Start)]
+	awaited := t.waiting.points[string(l.Span.Start)]
+	return slices.ContainsFunc(held, contests) || slices.ContainsFunc(awaited, contests)
+}
+
 // Hold acquires the locks of a party that is not blocked.
 func (t *Table[R]) Hold(p *Party) { t.held.add(p) }
 

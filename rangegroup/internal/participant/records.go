@@ -137,9 +137,13 @@ func newPrepared(rec *pontoonpb.PreparedRecord, now time.Time) *preparedTxn {
 func locksFromProto(ls []*pontoonpb.TxnLock) []locktable.Lock {
 	out := make([]locktable.Lock, len(ls))
 	for i, l := range ls {
-		out[i] = locktable.Lock{Span: wire.SpanFromProto(l.Span), Exclusive: l.Exclusive}
+		out[i] = lockFromProto(l)
 	}
 	return out
+}
+
+func lockFromProto(l *pontoonpb.TxnLock) locktable.Lock {
+	return locktable.Lock{Span: wire.SpanFromProto(l.Span), Exclusive: l.Exclusive}
 }
 
 // at returns the key under which the record is stored: the first locked key, or the start of a revocation's span.

@@ -3,6 +3,7 @@ package participant
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/decider"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
@@ -189,8 +190,21 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 	if !ok {
 		return nil
 	}
-	if h == nil && p.prepareWaits(r, op, &part) {
-		return nil
+	locks := op.Locks
+	var skipped []uint32
+	if h == nil {
+		locks, skipped = p.skipContested(a, op)
+		if len(skipped) > 0 && r.waited {
+			p.locks.Wake() // others may have queued behind it for a lock that it now skips
+		}
+		if len(skipped) > 0 && len(locks) == 0 {
+			p.finish(r, &pontoonpb.PrepareReply{Skipped: skipped, Waited: r.waited}, nil)
+			return nil
+		}
+		locks = part.with(locks)
+		if p.prepareWaits(r, op, locks) {
+			return nil
+		}
 	}
 	seen, links, err := observe(state, op)
 	if err == prefetch.ErrCold {
@@ -201,14 +215,37 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 		p.finish(r, nil, err)
 		return nil
 	}
-	s := p.lock(env, op, h, &part, links)
+	s := p.lock(env, op, h, locks, links)
 	reply := s.Reply.(*pontoonpb.PrepareReply)
-	reply.Observations, reply.Waited = seen, r.waited
+	reply.Observations = seen
+	reply.Waited = r.waited
+	reply.Skipped = skipped
+	reply.NoLease = part.absent
+	reply.Attached = part.attached
+	reply.Revoked = part.revoked
 	return s
 }
 
+// skipContested returns the locks that a Prepare has to take, and the positions of the optional ones that it skips. The
+// attempts of its own coordinator are worth waiting for, because that sends a conflicting batch only once they are decided.
+func (p *Participant) skipContested(a ids.Attempt, op *pontoonpb.PrepareRequest) (locks []*pontoonpb.TxnLock, skipped []uint32) {
+	for _, i := range op.Optional {
+		if int(i) < len(op.Locks) && p.locks.Contested(a, lockFromProto(op.Locks[i])) {
+			skipped = append(skipped, i)
+		}
+	}
+	if len(skipped) == 0 {
+		return op.Locks, nil
+	}
+	locks = slices.Clone(op.Locks) // the request may be evaluated again
+	for _, i := range skipped {
+		locks[i] = nil
+	}
+	return slices.DeleteFunc(locks, func(l *pontoonpb.TxnLock) bool { return l == nil }), skipped
+}
+
 // lock returns the step of a Prepare that nothing blocks. h is set if the attempt has its locks already.
-func (p *Participant) lock(env *eval.Env, op *pontoonpb.PrepareRequest, h *preparedTxn, part *leasePart, links links) *Step {
+func (p *Participant) lock(env *eval.Env, op *pontoonpb.PrepareRequest, h *preparedTxn, locks []*pontoonpb.TxnLock, links links) *Step {
 	s := &Step{}
 	// env.Current may be older than the newest claim. The commit-after bound must not be, because a reader at
 	// that claim does not wait for this transaction.
@@ -216,7 +253,7 @@ func (p *Participant) lock(env *eval.Env, op *pontoonpb.PrepareRequest, h *prepa
 	if h == nil {
 		h = newPrepared(&pontoonpb.PreparedRecord{
 			Attempt: op.Attempt, Age: op.Age, Anchor: op.Anchor, Participants: op.Participants,
-			Locks: part.with(op.Locks), Token: newToken(), Floor: current,
+			Locks: locks, Token: newToken(), Floor: current,
 			Revoke: op.Revoke, RevokeSpan: op.RevokeSpan, Staged: op.Staged,
 		}, p.Clock.Now())
 		h.Only, h.links = p.revokedKeys(op.Revoke), links
@@ -226,8 +263,7 @@ func (p *Participant) lock(env *eval.Env, op *pontoonpb.PrepareRequest, h *prepa
 		p.Metrics.Prepared.Inc()
 	}
 	s.Reply = &pontoonpb.PrepareReply{
-		Token: h.record.Token, Floor: h.record.Floor, Current: current,
-		NoLease: part.absent, Attached: part.attached, Revoked: part.revoked, Full: fullWithin(env.Full, op.Locks),
+		Token: h.record.Token, Floor: h.record.Floor, Current: current, Full: fullWithin(env.Full, op.Locks),
 	}
 	return s
 }
@@ -253,13 +289,13 @@ func newToken() uint64 { return 1 + rand.Uint64N(1<<63) }
 
 // prepareWaits reports whether a Prepare is blocked by locks. If so, it waits, or is rejected if it has been asked to
 // yield.
-func (p *Participant) prepareWaits(r *Request, op *pontoonpb.PrepareRequest, part *leasePart) bool {
+func (p *Participant) prepareWaits(r *Request, op *pontoonpb.PrepareRequest, locks []*pontoonpb.TxnLock) bool {
 	w := &r.waiter
 	if !r.waited {
 		w.Request, w.Attempt, w.Age = r, wire.AttemptFromProto(op.Attempt), wire.AgeFromProto(op.Age)
 		w.Only = p.revokedKeys(op.Revoke)
 	}
-	w.Locks = locksFromProto(part.with(op.Locks))
+	w.Locks = locksFromProto(locks)
 	if !p.locks.Blocked(&w.Party) {
 		return false
 	}
