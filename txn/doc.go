@@ -1,5 +1,5 @@
-// Package txn coordinates transactions whose keys lie in several ranges. Package router chooses the node
-// on which it does so. It also recovers transactions whose coordinator is gone.
+// Package txn coordinates transactions whose keys lie in several ranges, and chooses the node on which it does
+// so. It also recovers transactions whose coordinator is gone.
 //
 // The package owns no replicated state. Locks and outcomes belong to the ranges (package rangegroup), and
 // rangegroup/eval decides what a request means. Net finds the leaders of ranges; package router
@@ -31,6 +31,7 @@
 //     decide, so it aborts by telling the participants.
 //   - The anchor of a batch is in a range of each member, or is the placement group (package decider). Transactions share
 //     a batch only if recent ones have linked their ranges.
+//   - A batch evaluates only the members for which it holds all locks.
 //   - After Commit the coordinator never aborts, because only the anchor decides then.
 //   - A Prepare whose outcome is unknown is never resent. The attempt is aborted, and the next one has a new ID.
 //   - An anchor that does not know an attempt has aborted it, if it had the attempt only in memory and was not rebuilt.
@@ -47,7 +48,8 @@
 // If the younger is itself waiting for a lock, it aborts (Yield) and retries with the same age. So the oldest
 // transaction always makes progress.
 //
-// Small transactions that conflict at one coordinator, or arrive while it is busy, share an attempt.
+// Small transactions that conflict at one coordinator, or arrive while it is busy, share an attempt. Such a batch skips
+// most locks that another coordinator has, and leaves out the members that need them.
 //
 // # Overload
 //
@@ -72,10 +74,12 @@
 // # Where to start reading
 //
 //	api.go       Config, and Net: what the package needs of the client of ranges
-//	execute.go   Execute: attempts until one succeeds, fails permanently or times out
+//	dispatch.go  which node coordinates a transaction, and whether it may be batched
+//	execute.go   attempts until one succeeds, fails permanently or times out
 //	attempt.go   prepare and abort; decide.go: evaluate, commit, finish; resolve.go: spread and forget
-//	batcher.go   when transactions share an attempt; member.go: which; batch.go: how they are evaluated
+//	batcher.go   when transactions share an attempt; member.go: their state; batch.go: how they are evaluated
 //	anchor.go    which range may decide a batch; cohort.go and slow.go keep unrelated transactions apart
+//	skip.go      leaves out the members whose keys another coordinator has locked
 //	placement.go batches that the placement group decides
 //	staged.go    large values that travel with the Prepares
 //	ranges.go    waits for stuck ranges

@@ -140,9 +140,12 @@ func (s *swarm) setThresholds() (lowered []string) {
 		threshold.Set("pipeline.spanDeletionPieceDefault", 2)
 	}
 	if s.on["shared-batches"] { // a few clients must be enough to share a coordinator and its batches
-		threshold.Set("router.txnsCrowd", 1)
+		threshold.Set("txn.txnsCrowd", 1)
 		threshold.Set("txn.flightsCrowd", 3)
 		threshold.Set("txn.batchWeight", 2<<20)
+	}
+	if s.on["rival-batches"] {
+		setRivalBatchThresholds()
 	}
 	return lowered
 }
@@ -222,6 +225,7 @@ func (r *swarmRun) startWorkloads() {
 		{"bursts", func() { r.every(2*time.Second, r.burst) }},
 		{"crowds", func() { r.every(2*time.Second, r.crowd) }},
 		{"chains", func() { r.every(2*time.Second, r.chain) }},
+		{"rival-batches", func() { r.every(2*time.Second, r.rivalBatches) }},
 		{"past-counts", func() { r.every(600*time.Millisecond, r.countPast) }},
 		{"compaction", func() { r.every(oneOf(r.rng, 2*time.Second, 4*time.Second, 4*time.Second), r.compact) }},
 		{"invalid-settings", func() { r.every(3*time.Second, r.putInvalidSetting) }},
