@@ -1,8 +1,6 @@
 package multiraft
 
 import (
-	"math"
-
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -87,30 +85,5 @@ func (g *Group) LearnChange(d *ids.Descriptor) {
 				RangeId: uint64(g.r), ToReplica: uint64(r.Replica), Message: probe.encode(),
 			}})
 		}
-	}
-}
-
-// noReplica is a replica ID that is never assigned. Messages to it are dropped.
-const noReplica uint64 = math.MaxInt64
-
-// hearCommitted raises the commit index of a replica without a leader to an entry that some replica has applied.
-// That entry may have removed a replica whose vote this one would otherwise wait for.
-func (g *Group) hearCommitted(at storage.EntryID) {
-	g.takeReady() // of earlier messages
-	if g.raft.Soft.Lead != 0 || g.appender.installing || g.reloading ||
-		at.Index <= g.status.Commit || at.Index > g.status.Last {
-		return
-	}
-	if term, err := g.log.Term(at.Index); err != nil || term != at.Term {
-		return // another leader's entry, which will be overwritten
-	}
-	// Raft accepts a commit index only from a leader.
-	g.raft.Step(&raftpb.Message{
-		Type: raftpb.MsgHeartbeat.Enum(), To: new(uint64(g.replica)), From: new(noReplica),
-		Term: new(g.appender.hard.GetTerm()), Commit: new(at.Index),
-	})
-	_ = g.raft.ForgetLeader()
-	if g.role() == Candidate { // this message has made it a follower
-		g.election.Schedule(1)
 	}
 }

@@ -32,8 +32,10 @@ type inbox struct {
 		bytes    int
 		done     []completion
 		commands []command
-		awaited  awaited // set by the worker after its last turn
-		closed   bool
+		// committed is the greatest entry of Group.NoteCommitted. It is never cleared, because the log may still lack it.
+		committed storage.EntryID
+		awaited   awaited // set by the worker after its last turn
+		closed    bool
 	}
 }
 
@@ -114,6 +116,17 @@ func (b *inbox) addCompletion(c completion) (turn bool) {
 	return b.mu.awaited.completed(&c)
 }
 
+// noteCommitted records a committed entry, and reports whether it is news.
+func (b *inbox) noteCommitted(at storage.EntryID) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if at.Index <= b.mu.committed.Index {
+		return false
+	}
+	b.mu.committed = at
+	return true
+}
+
 // await sets which events need a turn, until the next turn begins.
 func (b *inbox) await(a awaited) {
 	b.mu.Lock()
@@ -153,15 +166,16 @@ func (b *inbox) closed() bool {
 
 // turnInput is the content of the inbox that a turn handles.
 type turnInput struct {
-	messages []inMessage
-	done     []completion
-	commands []command
+	messages  []inMessage
+	done      []completion
+	commands  []command
+	committed storage.EntryID
 }
 
 func (b *inbox) take() (m turnInput) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	m = turnInput{b.mu.messages, b.mu.done, b.mu.commands}
+	m = turnInput{b.mu.messages, b.mu.done, b.mu.commands, b.mu.committed}
 	b.mu.messages, b.mu.done, b.mu.commands, b.mu.bytes = nil, nil, nil, 0
 	b.mu.awaited = awaited{}
 	return m

@@ -29,6 +29,9 @@ func (g *Group) handleInput(m turnInput) (woken bool) {
 			woken, g.sleep.notified = true, false
 		}
 	}
+	if m.committed.Index > g.status.Commit {
+		g.followCommitted(m.committed)
+	}
 	g.input = turnInput{}
 	return woken
 }

@@ -16,7 +16,7 @@ import (
 func (w *pipelineWorld) confirmOne(exchange time.Duration) <-chan error {
 	w.h.register(w.r).Seal()
 	result := make(chan error, 2)
-	w.h.ConfirmAll([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: 1}}, false,
+	w.h.ConfirmAll(&pontoonpb.ConfirmCall{Items: []*pontoonpb.ConfirmItem{{RangeId: 3, Generation: 1}}},
 		func(_ int, _ Claim, err error) { result <- err })
 	if len(w.seq.joins) > 0 {
 		time.Sleep(exchange)

@@ -103,7 +103,7 @@ func (h *Host) HandleConfirm(_ ids.NodeID, payload []byte, reply func([]byte, er
 		return
 	}
 	g := &confirmGather{results: make([]*pontoonpb.ConfirmResult, len(call.Items)), left: len(call.Items), reply: reply}
-	h.ConfirmAll(call.Items, call.OffersProof, g.done)
+	h.ConfirmAll(&call, g.done)
 }
 
 // confirmLockedMax bounds the bytes of the locks that the claims of one answer list. The answer has to fit
@@ -123,7 +123,7 @@ type confirmGather struct {
 func (g *confirmGather) done(i int, c Claim, err error) {
 	r := &pontoonpb.ConfirmResult{
 		Revision: int64(c.Revision), Index: c.Index, Generation: uint64(c.Generation), Floor: int64(c.Floor),
-		AuthFence: c.Fence,
+		AuthFence: c.Fence, CommittedTerm: c.CommittedTerm,
 	}
 	locked := 0
 	for _, s := range c.Locked {

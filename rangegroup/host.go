@@ -292,11 +292,20 @@ func (h *Host) confirm(id ids.RangeID, c *pipeline.Confirmation) {
 	}
 }
 
-// Note records a claim that the range's leader made, for serializable reads at this node's replica.
+// Note passes a claim that the range's leader made to this node's replica. The replica keeps it for serializable reads,
+// and learns from it what is committed.
 func (h *Host) Note(id ids.RangeID, c Claim) {
-	if r := h.replicas.Get(id); r != nil {
-		c.At = h.now()
-		r.claims.note(c.AtSafe(), r.waits.index.Load())
+	r := h.replicas.Get(id)
+	if r == nil {
+		return
+	}
+	c.At = h.now()
+	applied := r.waits.index.Load()
+	r.claims.note(c.AtSafe(), applied)
+	// A recovery starts a new log in a new generation, whose terms may repeat those of the lost one.
+	sameLog := c.Generation == r.shared.Load().desc.Generation
+	if g := r.group.Load(); g != nil && sameLog && c.CommittedTerm != 0 && c.Index > applied {
+		(*g).NoteCommitted(storage.EntryID{Term: c.CommittedTerm, Index: c.Index})
 	}
 }
 

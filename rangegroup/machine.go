@@ -22,6 +22,7 @@ type group interface {
 	ReadIndex(ctx string) error
 	TransferLeader(to ids.ReplicaID)
 	TellCommit(index uint64)
+	NoteCommitted(at storage.EntryID)
 	Installing() bool
 	Schedule()
 	Wake()

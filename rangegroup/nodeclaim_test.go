@@ -157,7 +157,7 @@ const manyItems = 5
 func (w *pipelineWorld) confirmMany(gen uint64) (claims []Claim) {
 	items := slices.Repeat([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: gen}}, manyItems)
 	w.h.register(w.r).Seal()
-	w.h.ConfirmAll(items, false, func(_ int, c Claim, err error) {
+	w.h.ConfirmAll(&pontoonpb.ConfirmCall{Items: items}, func(_ int, c Claim, err error) {
 		if err == nil {
 			claims = append(claims, c)
 		}
@@ -197,13 +197,13 @@ func TestConfirmAllUnproven(t *testing.T) {
 	w.h.register(w.r).Seal()
 	items := slices.Repeat([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: 1}}, manyItems)
 	authority, claims := &vouch.Authority{Term: 7}, 0
-	w.h.ConfirmAll(items, true, func(_ int, c Claim, err error) {
+	w.h.ConfirmAll(&pontoonpb.ConfirmCall{Items: items, OffersProof: true}, func(_ int, c Claim, err error) {
 		if claims++; err != nil || c.Unproven != authority {
 			t.Errorf("the claim has the authority %v: %v", c.Unproven, err)
 		}
 	})
 	w.seq.joins[0].Done(Answer{Session: 1, Current: w.seq.current, Proof: vouch.Skip(authority)})
-	w.h.ConfirmAll(items, false, func(int, Claim, error) {})
+	w.h.ConfirmAll(&pontoonpb.ConfirmCall{Items: items}, func(int, Claim, error) {})
 	if mode := w.seq.joins[1].Proof; claims != manyItems || mode != exchange.AwaitProof {
 		t.Errorf("%d claims; a reader that does not prove them joins in mode %d", claims, mode)
 	}

@@ -114,16 +114,18 @@ type fakeGroup struct {
 	scheduled atomic.Bool // timers ask for a turn as well
 	transfers int
 	wakes     int
-	described func() // called by SetDescriptor
+	noted     storage.EntryID // by NoteCommitted
+	described func()          // called by SetDescriptor
 }
 
-func (g *fakeGroup) Status() multiraft.Status     { return g.status }
-func (g *fakeGroup) Schedule()                    { g.scheduled.Store(true) }
-func (g *fakeGroup) Wake()                        { g.wakes++ }
-func (g *fakeGroup) TransferLeader(ids.ReplicaID) { g.transfers++ }
-func (g *fakeGroup) TellCommit(uint64)            {}
-func (g *fakeGroup) Installing() bool             { return false }
-func (g *fakeGroup) last() uint64                 { return g.first + uint64(len(g.log)) - 1 }
+func (g *fakeGroup) Status() multiraft.Status         { return g.status }
+func (g *fakeGroup) Schedule()                        { g.scheduled.Store(true) }
+func (g *fakeGroup) Wake()                            { g.wakes++ }
+func (g *fakeGroup) TransferLeader(ids.ReplicaID)     { g.transfers++ }
+func (g *fakeGroup) TellCommit(uint64)                {}
+func (g *fakeGroup) NoteCommitted(at storage.EntryID) { g.noted = at }
+func (g *fakeGroup) Installing() bool                 { return false }
+func (g *fakeGroup) last() uint64                     { return g.first + uint64(len(g.log)) - 1 }
 
 func (g *fakeGroup) SetDescriptor(*ids.Descriptor) {
 	if g.described != nil {

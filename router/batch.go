@@ -29,6 +29,8 @@ type batch struct {
 	calls getItems // instead of items
 	// diverted has ConfirmItem.Reads for a prefix of the items.
 	diverted []uint32
+	// relayed is set if a claim's index may go on to a follower on another node, which then needs the leader's announcement.
+	relayed bool
 
 	// Set by the call. They must not be read if the batch has failed.
 	proof  *vouch.Proof // started after all readers had joined; if nil, the leader obtains the proof
@@ -69,4 +71,5 @@ func (b *batch) add(it confirmItem) int {
 func (b *batch) countDiverted(item int) {
 	b.diverted = append(b.diverted, make([]uint32, len(b.items)-len(b.diverted))...)
 	b.diverted[item]++
+	b.relayed = true
 }

@@ -109,6 +109,7 @@ func (c *confirmer) joinAll(items []confirmItem, leader ids.NodeID) []ticket {
 		for i, it := range items {
 			out[i].item = b.add(it)
 		}
+		b.relayed = true // watchers subscribe to any replica
 	})
 	joined.Flush()
 	for i := range out {
@@ -175,7 +176,7 @@ func (b *batch) wireItems() []*pontoonpb.ConfirmItem {
 func (c *confirmer) confirmThere(sent *claimsBatch) {
 	b := &sent.Data
 	c.calls.Inc()
-	call, err := proto.Marshal(&pontoonpb.ConfirmCall{Items: b.wireItems(), OffersProof: b.proof != nil})
+	call, err := proto.Marshal(&pontoonpb.ConfirmCall{Items: b.wireItems(), OffersProof: b.proof != nil, TakesCommits: !b.relayed})
 	if err != nil {
 		sent.Finish(err)
 		return
@@ -216,6 +217,7 @@ func (c *confirmer) decode(items []confirmItem, reply []byte) ([]rangegroup.Clai
 			Revision: ids.Revision(res.GetRevision()), Index: res.GetIndex(),
 			Generation: ids.Generation(res.GetGeneration()), Floor: ids.Revision(res.GetFloor()),
 			At: time.Now(), Locked: decodeLocked(res.GetLocked()), Fence: res.GetAuthFence(),
+			CommittedTerm: res.GetCommittedTerm(),
 		}
 		// Serializable reads use cached claims without asking a leader, so cache only the part that no undecided
 		// transaction can change.

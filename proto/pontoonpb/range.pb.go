@@ -668,9 +668,12 @@ func (x *GetResult) GetWaitUs() uint32 {
 
 // ConfirmCall asks a node for a fresh claim on each of the ranges that it leads.
 type ConfirmCall struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Items         []*ConfirmItem         `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
-	OffersProof   bool                   `protobuf:"varint,2,opt,name=offers_proof,json=offersProof,proto3" json:"offers_proof,omitempty"` // the claims may be unproven
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Items       []*ConfirmItem         `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	OffersProof bool                   `protobuf:"varint,2,opt,name=offers_proof,json=offersProof,proto3" json:"offers_proof,omitempty"` // the claims may be unproven
+	// Only the caller's own replicas wait for the claims' indexes, and they take ConfirmResult.committed_term. So the leaders
+	// need not announce what is committed already.
+	TakesCommits  bool `protobuf:"varint,3,opt,name=takes_commits,json=takesCommits,proto3" json:"takes_commits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -715,6 +718,13 @@ func (x *ConfirmCall) GetItems() []*ConfirmItem {
 func (x *ConfirmCall) GetOffersProof() bool {
 	if x != nil {
 		return x.OffersProof
+	}
+	return false
+}
+
+func (x *ConfirmCall) GetTakesCommits() bool {
+	if x != nil {
+		return x.TakesCommits
 	}
 	return false
 }
@@ -842,8 +852,9 @@ type ConfirmResult struct {
 	Floor      int64                  `protobuf:"varint,5,opt,name=floor,proto3" json:"floor,omitempty"` // logical compaction floor F as of the claim
 	// Exclusive locks of undecided transactions: within each span, only events at or below its floor are final.
 	Locked        []*LockedSpan `protobuf:"bytes,6,rep,name=locked,proto3" json:"locked,omitempty"`
-	AuthFence     uint64        `protobuf:"varint,7,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"` // as of the claim: what was permitted by an older version must be checked again
-	Unproven      uint32        `protobuf:"varint,8,opt,name=unproven,proto3" json:"unproven,omitempty"`                    // 0: the claim is proven; else its position in ConfirmReply.authorities, counted from 1
+	AuthFence     uint64        `protobuf:"varint,7,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"`             // as of the claim: what was permitted by an older version must be checked again
+	Unproven      uint32        `protobuf:"varint,8,opt,name=unproven,proto3" json:"unproven,omitempty"`                                // 0: the claim is proven; else its position in ConfirmReply.authorities, counted from 1
+	CommittedTerm uint64        `protobuf:"varint,9,opt,name=committed_term,json=committedTerm,proto3" json:"committed_term,omitempty"` // the term of the entry at index, if that entry is committed; otherwise 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -930,6 +941,13 @@ func (x *ConfirmResult) GetAuthFence() uint64 {
 func (x *ConfirmResult) GetUnproven() uint32 {
 	if x != nil {
 		return x.Unproven
+	}
+	return 0
+}
+
+func (x *ConfirmResult) GetCommittedTerm() uint64 {
+	if x != nil {
+		return x.CommittedTerm
 	}
 	return 0
 }
@@ -1844,10 +1862,11 @@ const file_range_proto_rawDesc = "" +
 	"\tGetResult\x12\x1a\n" +
 	"\bresponse\x18\x01 \x01(\fR\bresponse\x12&\n" +
 	"\x05error\x18\x02 \x01(\v2\x10.pontoonpb.ErrorR\x05error\x12\x17\n" +
-	"\await_us\x18\x03 \x01(\rR\x06waitUs\"^\n" +
+	"\await_us\x18\x03 \x01(\rR\x06waitUs\"\x83\x01\n" +
 	"\vConfirmCall\x12,\n" +
 	"\x05items\x18\x01 \x03(\v2\x16.pontoonpb.ConfirmItemR\x05items\x12!\n" +
-	"\foffers_proof\x18\x02 \x01(\bR\voffersProof\"^\n" +
+	"\foffers_proof\x18\x02 \x01(\bR\voffersProof\x12#\n" +
+	"\rtakes_commits\x18\x03 \x01(\bR\ftakesCommits\"^\n" +
 	"\vConfirmItem\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1856,7 +1875,7 @@ const file_range_proto_rawDesc = "" +
 	"\x05reads\x18\x03 \x01(\rR\x05reads\"\x83\x01\n" +
 	"\fConfirmReply\x122\n" +
 	"\aresults\x18\x01 \x03(\v2\x18.pontoonpb.ConfirmResultR\aresults\x12?\n" +
-	"\vauthorities\x18\x02 \x03(\v2\x1d.pontoonpb.SequencerAuthorityR\vauthorities\"\x89\x02\n" +
+	"\vauthorities\x18\x02 \x03(\v2\x1d.pontoonpb.SequencerAuthorityR\vauthorities\"\xb0\x02\n" +
 	"\rConfirmResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1e\n" +
@@ -1868,7 +1887,8 @@ const file_range_proto_rawDesc = "" +
 	"\x06locked\x18\x06 \x03(\v2\x15.pontoonpb.LockedSpanR\x06locked\x12\x1d\n" +
 	"\n" +
 	"auth_fence\x18\a \x01(\x04R\tauthFence\x12\x1a\n" +
-	"\bunproven\x18\b \x01(\rR\bunproven\"f\n" +
+	"\bunproven\x18\b \x01(\rR\bunproven\x12%\n" +
+	"\x0ecommitted_term\x18\t \x01(\x04R\rcommittedTerm\"f\n" +
 	"\n" +
 	"LockedSpan\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +

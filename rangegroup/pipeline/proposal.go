@@ -54,7 +54,9 @@ type Confirmation struct {
 	Generation ids.Generation // of the range, as the reader knows it
 	Remote     bool           // the claim will be used at another node's replica
 	Unproven   bool           // the reader proves the claim itself, or only needs to know what is final
-	Done       func(Claim, error)
+	// TakesCommit is set if that replica gets the claim itself, and so Claim.CommittedTerm.
+	TakesCommit bool
+	Done        func(Claim, error)
 }
 
 // Exchanged is a sequencer's answer on its way back to the worker.

@@ -54,6 +54,9 @@ type Claim struct {
 	Keep       ids.Revision // the least revision that a hold on history keeps as of the claim, or 0; not sent
 	Fence      uint64       // the oldest valid version of users and roles when the claim was made
 	At         time.Time    // when it was made or received here; zero if unknown; not sent
+	// CommittedTerm is the term of the entry at Index if that entry is committed, and otherwise 0. A follower that gets
+	// the claim can then apply the entry without a message from Raft.
+	CommittedTerm uint64
 	// Locked are the exclusive locks of undecided transactions that the claim does not cover. Within such a
 	// span, only events at or below its Floor are final. A read at a greater revision that touches the span
 	// has to send a Settle first.

@@ -102,13 +102,17 @@ func (pl *Pipeline) proofMode(waiters []*Confirmation) exchange.ProofMode {
 
 // handOut gives a claim to its readers, or keeps it for those that need its proof.
 func (u *unproven) handOut(c Claim, waiters []*Confirmation, proof *vouch.Proof) {
+	if c.Index <= u.pl.owner.Applied() {
+		c.CommittedTerm = u.pl.term // a leader makes claims only after an entry of its own
+	}
 	now := c
 	if proof.State() != vouch.Proven {
 		now.Unproven = proof.Authority()
 	}
 	var later []*Confirmation
 	for _, w := range waiters {
-		if w.Remote {
+		carried := w.TakesCommit && c.CommittedTerm != 0
+		if w.Remote && !carried {
 			u.pl.owner.TellCommit(c.Index)
 		}
 		if now.Unproven == nil || w.Unproven {
