@@ -51,7 +51,7 @@ type change struct {
 
 func (c *change) expired(now time.Time, pl *pipeline.Pipeline) bool {
 	if _, splits := c.p.Op.(*pontoonpb.SplitRequest); splits && now.After(c.by) {
-		// The outcome of a batch gets more time than a lock, because its Resolves may linger in other ranges.
+		// The outcome of a batch gets more time than a lock, because its Resolves depend on other ranges.
 		_, locked := pl.Hold()
 		return locked || len(pl.Held(0)) > 0 || pl.Stuck(stuckLockAge/2) || now.After(c.by.Add(drainWait))
 	}
@@ -161,7 +161,7 @@ func (r *Replica) maybeChange(g group, l *lead) {
 		return
 	}
 	if c.moves {
-		l.pipeline.RefuseLocks()
+		l.pipeline.Drain()
 		if !l.pipeline.Drained() || l.pipeline.LeaseRecords().AwaitsTimers() && c.by.Sub(now) > changeWait/2 {
 			r.pokeChange(l, now)
 			return

@@ -112,6 +112,12 @@ func (f *feeds) leave(own *FeedSink) {
 	f.mu.subs = slices.DeleteFunc(f.mu.subs, func(s *FeedSink) bool { return s == own })
 }
 
+func (f *feeds) hasSubscribers() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.mu.subs) > 0
+}
+
 // led tells the subscribers of a new leader.
 func (f *feeds) led(by ids.NodeID) {
 	f.mu.Lock()

@@ -17,40 +17,6 @@ func (w *stepWorld) committedAt() *pontoonpb.ResolveRequest {
 	return resolveOf(1, "m", w.do(3, commitOf(1, pa.Token)).(*pontoonpb.CommitReply).Revision)
 }
 
-// A lingering Resolve waits for the next entry, but never holds up another request, and never waits for long.
-func TestResolveLingers(t *testing.T) {
-	for name, next := range map[string]func(w *stepWorld, committed ids.Revision) proto.Message{
-		"another write": func(*stepWorld, ids.Revision) proto.Message { return putOf("n", "x") },
-		"a lock waiter": func(*stepWorld, ids.Revision) proto.Message { return putOf("m", "x") },
-		"a reader":      func(_ *stepWorld, at ids.Revision) proto.Message { return settleOf(at, "m") },
-		"time":          func(w *stepWorld, _ ids.Revision) proto.Message { w.later(500 * time.Millisecond); return nil },
-	} {
-		t.Run(name, func(t *testing.T) {
-			w := newStepWorld(t)
-			op := w.committedAt()
-			op.LingerMs = 60_000
-			resolve := w.begins(4, op)
-			if w.later(100 * time.Millisecond); resolve.answers > 0 {
-				t.Fatal("the Resolve did not wait")
-			}
-			if req := next(w, ids.Revision(op.Revision)); req != nil {
-				w.do(4, req)
-			}
-			w.answered(resolve)
-		})
-	}
-}
-
-// A request that already waits for the lock keeps its Resolve from lingering.
-func TestResolveDoesNotLingerBeforeWaiter(t *testing.T) {
-	w := newStepWorld(t)
-	op := w.committedAt()
-	op.LingerMs = 400
-	put := w.begins(4, putOf("m", "x"))
-	w.do(4, op)
-	w.answered(put)
-}
-
 // A reader that waits for a Resolve to commit does not cause a query.
 func TestNoQueryWhileResolving(t *testing.T) {
 	w := newStepWorld(t)

@@ -61,9 +61,8 @@ type transaction struct {
 	flight    *flight
 	stalled   []ids.Span // guarded by batcher.mu: the obstacles at which it counts as waiting
 	unbatched bool       // it counts in Service.unbatched
-	// lockWait limits the wait for locks in one range. linger is how long its cleanup steps may wait for a shared
-	// log entry. Only batches set them.
-	lockWait, linger time.Duration
+	// lockWait limits the wait for locks in one range. Only batches set it.
+	lockWait time.Duration
 	// logsLocks is set once the anchor has aborted an attempt, perhaps because volatile locks were not enough.
 	logsLocks bool
 	// responseMax limits the response to a write, in bytes; 0: no limit.

@@ -21,7 +21,7 @@ type resolution struct {
 	commit   bool
 	revision ids.Revision
 	effects  *pontoonpb.Effects // commit only; nil: nothing
-	linger   time.Duration      // see transaction.linger
+	mayWait  bool               // commit only; see pontoonpb.ResolveRequest
 
 	authFence uint64 // commit only; see pontoonpb.ResolveRequest
 }
@@ -48,7 +48,7 @@ func (s *Service) resolve(ctx context.Context, r resolution) error {
 func (r resolution) request() *pontoonpb.ResolveRequest {
 	return &pontoonpb.ResolveRequest{
 		Attempt: wire.AttemptToProto(r.attempt), Span: wire.SpanToProto(r.span), Commit: r.commit,
-		Revision: int64(r.revision), Effects: r.effects, LingerMs: millis(r.linger), AuthFence: r.authFence,
+		Revision: int64(r.revision), Effects: r.effects, MayWait: r.mayWait, AuthFence: r.authFence,
 	}
 }
 
@@ -113,7 +113,7 @@ func (a *attempt) spread(work context.Context, outcome resolution, anchorToo boo
 			others = append(others, p)
 		}
 	}
-	outcome.linger = a.t.linger
+	outcome.mayWait = outcome.commit && a.mayWait(len(others))
 	var acknowledged atomic.Int64
 	a.resolveAll(work, others, outcome, func() {
 		if acknowledged.Add(1) == 1 && len(others) > 1 {
@@ -129,6 +129,35 @@ func (a *attempt) spread(work context.Context, outcome resolution, anchorToo boo
 	a.forget(work)
 }
 
+// mayWait reports whether the Resolves for some participants may wait to share a log entry. They must not hold up further
+// Resolves (see send), or keep admission slots that new transactions need.
+func (a *attempt) mayWait(participants int) bool {
+	sentAtOnce := a.t.batch != nil || participants <= fanOut
+	return sentAtOnce && len(a.s.slots) < cap(a.s.slots)/2
+}
+
+// hurry ends the delay of an attempt's Resolves. It is only a hint: if it is lost, the delay ends by itself.
+func (s *Service) hurry(ctx context.Context, id ids.Attempt, participants []ids.Span) error {
+	var keys [][]byte
+	for _, span := range participants {
+		ranges, err := s.net.Locate(ctx, span)
+		if err != nil {
+			return err
+		}
+		for _, d := range ranges {
+			keys = append(keys, span.Intersect(d.Span).Start)
+		}
+	}
+	s.cfg.Steps(ctx, multicall.Round{
+		Kind: pontoonpb.RangeCall_YIELD, Idempotent: true, N: len(keys),
+		Step: func(i int) (key []byte, req, reply proto.Message) {
+			return keys[i], &pontoonpb.YieldRequest{Attempt: wire.AttemptToProto(id)}, &pontoonpb.YieldReply{}
+		},
+		Done: func(context.Context, int, error) {},
+	})
+	return nil
+}
+
 // forgetTimeout limits a Forget. After that, recovery deletes the outcome.
 const forgetTimeout = 5 * time.Second
 
@@ -136,7 +165,7 @@ const forgetTimeout = 5 * time.Second
 func (a *attempt) forget(work context.Context) {
 	s, id := a.s, a.id
 	s.retire(id)
-	if !s.cfg.Breakers.Blocks(keySpan(a.t.anchor)) && s.sendForget(work, id, a.t.anchor, a.t.linger) == nil {
+	if !s.cfg.Breakers.Blocks(keySpan(a.t.anchor)) && s.sendForget(work, id, a.t.anchor) == nil {
 		a.step(PointForgotten)
 	}
 	// The attempt stays active for as long again as it took. Status requests for it may still be in flight, and are as slow
@@ -144,9 +173,9 @@ func (a *attempt) forget(work context.Context) {
 	time.AfterFunc(min(s.cfg.Clock.Now()-a.begun, 2*nodeCallTimeout), func() { s.releaseID(id) })
 }
 
-func (s *Service) sendForget(ctx context.Context, a ids.Attempt, anchor []byte, linger time.Duration) error {
+func (s *Service) sendForget(ctx context.Context, a ids.Attempt, anchor []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, forgetTimeout)
 	defer cancel()
-	req := &pontoonpb.ForgetRequest{Attempt: wire.AttemptToProto(a), Anchor: anchor, LingerMs: millis(linger)}
+	req := &pontoonpb.ForgetRequest{Attempt: wire.AttemptToProto(a), Anchor: anchor}
 	return s.stepAnchor(ctx, anchor, pontoonpb.RangeCall_FORGET, req, &pontoonpb.ForgetReply{})
 }

@@ -1625,11 +1625,11 @@ type ResolveRequest struct {
 	Revision int64                  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	Effects  *Effects               `protobuf:"bytes,5,opt,name=effects,proto3" json:"effects,omitempty"`
 	// drop_lease, without commit: as in FinishRequest, for the range's registrations.
-	DropLease bool   `protobuf:"varint,6,opt,name=drop_lease,json=dropLease,proto3" json:"drop_lease,omitempty"`
-	LingerMs  uint32 `protobuf:"varint,7,opt,name=linger_ms,json=lingerMs,proto3" json:"linger_ms,omitempty"` // how long the step may wait for another request to share its log entry
+	DropLease bool `protobuf:"varint,6,opt,name=drop_lease,json=dropLease,proto3" json:"drop_lease,omitempty"`
 	// auth_fence, with commit, is at least the fence of users and roles under which the revision was issued. The range logs it
 	// ahead of the writes, because its leader may not have heard of it.
 	AuthFence     uint64 `protobuf:"varint,8,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"`
+	MayWait       bool   `protobuf:"varint,9,opt,name=may_wait,json=mayWait,proto3" json:"may_wait,omitempty"` // with commit: the sender does not mind if the step waits for the range's next log entry
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1706,18 +1706,18 @@ func (x *ResolveRequest) GetDropLease() bool {
 	return false
 }
 
-func (x *ResolveRequest) GetLingerMs() uint32 {
-	if x != nil {
-		return x.LingerMs
-	}
-	return 0
-}
-
 func (x *ResolveRequest) GetAuthFence() uint64 {
 	if x != nil {
 		return x.AuthFence
 	}
 	return 0
+}
+
+func (x *ResolveRequest) GetMayWait() bool {
+	if x != nil {
+		return x.MayWait
+	}
+	return false
 }
 
 type ResolveReply struct {
@@ -1938,7 +1938,6 @@ type ForgetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Attempt       *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Anchor        []byte                 `protobuf:"bytes,2,opt,name=anchor,proto3" json:"anchor,omitempty"`
-	LingerMs      uint32                 `protobuf:"varint,3,opt,name=linger_ms,json=lingerMs,proto3" json:"linger_ms,omitempty"` // as in ResolveRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1985,13 +1984,6 @@ func (x *ForgetRequest) GetAnchor() []byte {
 		return x.Anchor
 	}
 	return nil
-}
-
-func (x *ForgetRequest) GetLingerMs() uint32 {
-	if x != nil {
-		return x.LingerMs
-	}
-	return 0
 }
 
 type ForgetReply struct {
@@ -3011,7 +3003,7 @@ const file_txn_proto_rawDesc = "" +
 	"\aholders\x18\x06 \x03(\v2\x15.pontoonpb.LockHolderR\aholders\"W\n" +
 	"\vFinishReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\xa3\x02\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"\xa7\x02\n" +
 	"\x0eResolveRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12&\n" +
 	"\x04span\x18\x02 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x16\n" +
@@ -3019,10 +3011,10 @@ const file_txn_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x03R\brevision\x12,\n" +
 	"\aeffects\x18\x05 \x01(\v2\x12.pontoonpb.EffectsR\aeffects\x12\x1d\n" +
 	"\n" +
-	"drop_lease\x18\x06 \x01(\bR\tdropLease\x12\x1b\n" +
-	"\tlinger_ms\x18\a \x01(\rR\blingerMs\x12\x1d\n" +
+	"drop_lease\x18\x06 \x01(\bR\tdropLease\x12\x1d\n" +
 	"\n" +
-	"auth_fence\x18\b \x01(\x04R\tauthFence\"(\n" +
+	"auth_fence\x18\b \x01(\x04R\tauthFence\x12\x19\n" +
+	"\bmay_wait\x18\t \x01(\bR\amayWaitJ\x04\b\a\x10\b\"(\n" +
 	"\fResolveReply\x12\x18\n" +
 	"\adropped\x18\x01 \x01(\bR\adropped\"\xf6\x01\n" +
 	"\fQueryRequest\x12,\n" +
@@ -3042,11 +3034,10 @@ const file_txn_proto_rawDesc = "" +
 	"generation\x18\x04 \x01(\x04R\n" +
 	"generation\x12\x1d\n" +
 	"\n" +
-	"auth_fence\x18\x05 \x01(\x04R\tauthFence\"r\n" +
+	"auth_fence\x18\x05 \x01(\x04R\tauthFence\"[\n" +
 	"\rForgetRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x16\n" +
-	"\x06anchor\x18\x02 \x01(\fR\x06anchor\x12\x1b\n" +
-	"\tlinger_ms\x18\x03 \x01(\rR\blingerMs\"\r\n" +
+	"\x06anchor\x18\x02 \x01(\fR\x06anchorJ\x04\b\x03\x10\x04\"\r\n" +
 	"\vForgetReply\"I\n" +
 	"\rSettleRequest\x12(\n" +
 	"\x05spans\x18\x01 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x0e\n" +

@@ -80,15 +80,19 @@ func (pl *Pipeline) Renew() (*Pipeline, error) {
 	return next, err
 }
 
-// Submit takes a request. Settles, Yields, and some Queries and Forgets bypass the queue.
+// Submit takes a request. Settles, Yields, and some Queries, Resolves and Forgets bypass the queue.
 func (pl *Pipeline) Submit(p *Proposal) {
 	switch op := p.Op.(type) {
 	case *pontoonpb.SettleRequest:
 		pl.acceptSettle(p, op)
 	case *pontoonpb.YieldRequest:
 		pl.yield(p, op)
+	case *pontoonpb.ResolveRequest:
+		if !pl.delay(p) {
+			pl.queue.add(p)
+		}
 	case *pontoonpb.ForgetRequest:
-		if !pl.deferForget(p, op) {
+		if !pl.deferForget(p, op) && !pl.delay(p) {
 			pl.queue.add(p)
 		}
 	case *pontoonpb.QueryRequest:
@@ -212,6 +216,7 @@ func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 		}
 		pl.reject(b, why)
 	}
+	pl.queueDelayed()
 	for _, p := range pl.queue.items {
 		pl.queue.finish(p, nil, why)
 	}

@@ -46,8 +46,8 @@ type Deps struct {
 	BatchMin   BatchMin
 	RetryPause time.Duration // after a rejected exchange or append
 	// CleanupDelay is how long a Resolve or Forget waits to share its log entry with another request. It does not wait
-	// if a request is waiting for a lock or for a transaction's outcome. A coordinator under load asks for a longer
-	// delay.
+	// if a request is waiting for a lock or for a transaction's outcome. In a busy range it may wait longer: see
+	// cleanup.go.
 	CleanupDelay  time.Duration
 	DeletionPiece int64 // keys of a span that the first entry deletes; later ones may grow
 	// DeletionPause is the pause after each piece of a span deletion, as a multiple of the time that the piece kept

@@ -31,6 +31,8 @@ type Owner interface {
 	TellCommit(index uint64)
 	// Watched reports whether other nodes want to hear of every commit at once.
 	Watched() bool
+	// Subscribed reports whether any replica of the range has watchers.
+	Subscribed() bool
 
 	// NoteClaim records a claim for reads at this replica.
 	NoteClaim(c Claim)

@@ -128,6 +128,9 @@ type Unforgotten struct {
 	Revision     ids.Revision
 	Participants []ids.Span
 	Age          time.Duration
+	// Awaited is set if the outcome is not overdue, but a change of the range waits for it. The participants should then
+	// stop delaying their Resolves.
+	Awaited bool
 }
 
 // Leases is the part of the node's lease service that range leaders use. The methods must not block.

@@ -168,7 +168,7 @@ func (pl *Pipeline) queryUndecided(p *Proposal, op *pontoonpb.QueryRequest) {
 	})
 }
 
-// yield handles a Yield, which bypasses the queue.
+// yield handles a Yield, which bypasses the queue. Somebody waits for the attempt, so its Resolve is not delayed.
 func (pl *Pipeline) yield(p *Proposal, op *pontoonpb.YieldRequest) {
 	a := wire.AttemptFromProto(op.Attempt)
 	queued := pl.fetcher.Prepares(a)
@@ -178,6 +178,7 @@ func (pl *Pipeline) yield(p *Proposal, op *pontoonpb.YieldRequest) {
 		}
 	}
 	pl.txns.Yield(a, queued)
+	pl.queueDelayed()
 	pl.queue.finish(p, &pontoonpb.YieldReply{}, nil)
 }
 
@@ -193,10 +194,12 @@ func (pl *Pipeline) rejectPrepares() {
 	})
 }
 
-// RefuseLocks rejects the Prepares that are queued or wait for locks, because the range is about to change.
-func (pl *Pipeline) RefuseLocks() {
+// Drain works toward Drained, because the range is about to change. It rejects the Prepares that are queued or wait for
+// locks, and hurries the batches that this range has decided.
+func (pl *Pipeline) Drain() {
 	pl.rejectPrepares()
 	pl.txns.RejectWaitingPrepares()
+	pl.txns.HurryBatches()
 }
 
 // abandonDeletions rejects the Resolves in a batch whose span deletion is incomplete when the term ends. They have to

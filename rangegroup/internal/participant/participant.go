@@ -110,6 +110,7 @@ type Unforgotten struct {
 	Revision     ids.Revision
 	Participants []ids.Span
 	Age          time.Duration
+	Awaited      bool
 }
 
 // Metrics are shared by the participants of a node.

@@ -44,6 +44,7 @@ type preparedTxn struct {
 	cleanup      bool
 	spanDeletion *spanDeletion // its span deletion, if one is in progress
 	inherited    bool          // it was loaded from the engine, so a deletion may have begun already
+	awaited      bool          // it has got a Yield, so its Resolve is not delayed
 	contradicted bool          // an error was logged because it committed at or below commitAfter
 }
 
@@ -56,8 +57,9 @@ type outcome struct {
 	// committed says that the outcome's entry is committed. Until then it may be lost with this leader, and
 	// no request may act on it.
 	committed bool
-	inherited bool // it was loaded from the engine
-	resolved  bool // recovery has told all participants
+	inherited bool      // it was loaded from the engine
+	resolved  bool      // recovery has told all participants
+	hurriedAt time.Time // when HurryBatches last reported it
 }
 
 func newTable() table {

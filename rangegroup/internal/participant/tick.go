@@ -165,12 +165,16 @@ func (p *Participant) checkRecords(now time.Time) {
 	for _, o := range p.outcomes {
 		if o.committed && now.Sub(o.since) >= unforgottenWait && (o.reportedAt.IsZero() || !now.Before(o.due())) {
 			o.reportedAt = now
-			p.Node.Transactions().Unforgotten(Unforgotten{
-				Range: p.id, Attempt: o.attempt, Anchor: o.record.Anchor, Committed: o.record.Committed,
-				Revision: ids.Revision(o.record.Revision), Participants: wire.SpansFromProto(o.record.Participants),
-				Age: now.Sub(o.since),
-			})
+			p.Node.Transactions().Unforgotten(p.unforgotten(o, now))
 		}
+	}
+}
+
+func (p *Participant) unforgotten(o *outcome, now time.Time) Unforgotten {
+	return Unforgotten{
+		Range: p.id, Attempt: o.attempt, Anchor: o.record.Anchor, Committed: o.record.Committed,
+		Revision: ids.Revision(o.record.Revision), Participants: wire.SpansFromProto(o.record.Participants),
+		Age: now.Sub(o.since),
 	}
 }
 

@@ -112,8 +112,11 @@ func (p *Participant) wound(r *Request, now time.Time) {
 
 // Yield rejects an attempt's waiting Prepare, because an older transaction waits for locks that the attempt holds
 // elsewhere. Its Prepares that are still queued are rejected if they have to wait later, so that a slow range needs
-// no second Yield.
+// no second Yield. If the attempt has its locks here, its Resolve will not be delayed.
 func (p *Participant) Yield(a ids.Attempt, queued []*Request) {
+	if h := p.prepared[a]; h != nil {
+		h.awaited = true
+	}
 	p.rejectWaiting(a, reasonYielded)
 	for _, r := range queued {
 		r.yields = true
