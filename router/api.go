@@ -123,6 +123,8 @@ type Config struct {
 	Tracer Tracer
 	// ChunkBytes is the target size of the chunks of a stream (default: etcd's greatest request).
 	ChunkBytes int
+	// ForwardsReads, if set, reports whether all nodes serve forwarded read-only Txns. Otherwise none is forwarded.
+	ForwardsReads func() bool
 	// OnDescriptor, if set, is called with each descriptor that enters the range cache. It must not block.
 	OnDescriptor func(*ids.Descriptor)
 	Logger       *zap.Logger

@@ -83,7 +83,7 @@
 //	cold.go          reads of single keys that wait for the disk; scans.go: scans that wait for a CPU
 //	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads
 //	exposed.go       what clients have seen, for reads without quorum; restart.go keeps it across a restart
-//	rotxn.go         a Txn over several ranges that only reads
+//	rotxn.go         a Txn that only reads; forwardread.go sends one to the leader of its range
 //	forward.go       has the leader of the deciding range coordinate a cross-range Txn or a revocation
 //	hub.go           chooses the coordinator of a Txn; steps.go sends a step to many ranges, one call per node
 //	txnnet.go        steps of transactions and leases; change.go: changes of the ranges themselves

@@ -170,7 +170,7 @@ func (c *Client) serveForwarded(ctx context.Context, with Coordinators, payload 
 	}
 	ctx, cancel := context.WithTimeout(auth.WithPass(ctx, pass), timeout)
 	defer cancel()
-	resp, err := with.execute(leaseowner.WithPins(ctx, call.LeasePins), &call)
+	resp, err := with.execute(leaseowner.WithPins(ctx, call.LeasePins), c, &call)
 	switch {
 	case errors.Is(err, delegate.ErrStale):
 		return nil, &ids.AuthOldError{Version: pass.Needed()}
@@ -187,7 +187,7 @@ func (c *Client) serveForwarded(ctx context.Context, with Coordinators, payload 
 	return proto.Marshal(&pontoonpb.RangeReply{Response: body, Spare: c.txns.spare()})
 }
 
-func (with Coordinators) execute(ctx context.Context, call *pontoonpb.RangeCall) (proto.Message, error) {
+func (with Coordinators) execute(ctx context.Context, c *Client, call *pontoonpb.RangeCall) (proto.Message, error) {
 	var op proto.Message
 	switch call.Kind {
 	case pontoonpb.RangeCall_TXN:
@@ -204,7 +204,11 @@ func (with Coordinators) execute(ctx context.Context, call *pontoonpb.RangeCall)
 	}
 	switch r := op.(type) {
 	case *pb.TxnRequest:
-		return with.Txn(ctx, r, eval.TxnSpans(r), forwardedBytesMax)
+		spans := eval.TxnSpans(r)
+		if len(spans.Writes) == 0 && len(spans.Reads) > 0 {
+			return c.serveForwardedRead(ctx, r)
+		}
+		return with.Txn(ctx, r, spans, forwardedBytesMax)
 	case *pb.DeleteRangeRequest:
 		return with.Txn(ctx, r, deleteSpans(eval.DeleteSpan(r)), forwardedBytesMax)
 	}

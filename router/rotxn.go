@@ -16,9 +16,21 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// readOnlyTxn executes a read-only cross-range Txn. It takes no locks: like a read, it fetches claims for all its
-// ranges, and reads everything at the lowest of their revisions. The response is nil if the Txn would write.
+// readOnlyTxn executes a Txn without writes, here or at the leader of its range.
 func (c *Client) readOnlyTxn(
+	ctx context.Context, req *pb.TxnRequest, spans []ids.Span, memory *eval.Allowance, t *timing,
+) (proto.Message, error) {
+	if r := c.remoteRangeOf(spans); r != nil {
+		if resp, done, err := c.forwardRead(ctx, r, req, t); done {
+			return resp, err
+		}
+	}
+	return c.evaluateAsRead(ctx, req, spans, memory, t)
+}
+
+// evaluateAsRead evaluates a Txn on this node. It takes no locks: like a read, it fetches claims for all its ranges, and
+// reads everything at the lowest of their revisions. The response is nil if the Txn would write.
+func (c *Client) evaluateAsRead(
 	ctx context.Context, req *pb.TxnRequest, spans []ids.Span, memory *eval.Allowance, t *timing,
 ) (proto.Message, error) {
 	var resp proto.Message
@@ -103,7 +115,7 @@ func (c *Client) ReadTxn(ctx context.Context, req *pb.TxnRequest) (resp *pb.TxnR
 	t := timing{start: time.Now()}
 	memory := &eval.Allowance{Broker: c.memory, Class: budget.Writes}
 	defer memory.Grant.Done()
-	msg, err := c.readOnlyTxn(ctx, req, slices.Concat(touched.Reads, touched.Writes), memory, &t)
+	msg, err := c.evaluateAsRead(ctx, req, slices.Concat(touched.Reads, touched.Writes), memory, &t)
 	if err != nil || msg == nil {
 		return nil, false, err
 	}

@@ -177,7 +177,8 @@ func (f *frontend) newClient() (*router.Client, error) {
 		Node:         n.id.Node, ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
 		ChunkBytes: int(c.MaxRequestBytes), Logger: n.log, Registerer: c.Registerer,
 		// The services are created later than the router. Before that, there are no requests.
-		Caller: func(ctx context.Context) (string, string) { return f.services.Caller(ctx) },
+		Caller:        func(ctx context.Context) (string, string) { return f.services.Caller(ctx) },
+		ForwardsReads: func() bool { return n.agent.InForce(catalog.FeatureForwardedReads) },
 	}
 	if f.tracer != nil {
 		cfg.Tracer = f.tracer
