@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -77,5 +78,34 @@ func TestFollowerTakesCommit(t *testing.T) {
 	w.h.Note(3, Claim{Revision: 5, Index: next, Generation: 1, CommittedTerm: 7})
 	if want := (storage.EntryID{Term: 7, Index: next}); w.g.noted != want {
 		t.Errorf("entry %+v counts as committed, want %+v", w.g.noted, want)
+	}
+}
+
+// TestClaimBesideLocks: a replica serves a claim with locks only for other keys, once it has the claim's index, and while
+// its range is the same.
+func TestClaimBesideLocks(t *testing.T) {
+	locks := []LockedSpan{{Span: span("m", ""), CommitAfter: 900}}
+	for _, test := range []struct {
+		name       string
+		read       ids.Span
+		unapplied  uint64
+		generation ids.Generation
+		serves     bool
+	}{
+		{"another key", span("n", ""), 0, 1, true},
+		{"the locked key", span("m", ""), 0, 1, false},
+		{"a list with it", span("a", "z"), 0, 1, false},
+		{"an unapplied index", span("n", ""), 1, 1, false},
+		{"another generation", span("n", ""), 0, 2, false},
+	} {
+		w := idleLeader(t)
+		w.h.register(w.r).Seal()
+		w.h.Note(3, Claim{Revision: 1000, Index: w.g.last() + test.unapplied, Generation: test.generation, Locked: locks})
+		if c, ok := w.h.LocalClaimBesideLocks(3, test.read); ok != test.serves || ok && c.Revision != 1000 {
+			t.Errorf("%s: %+v, %v", test.name, c, ok)
+		}
+		if c, _ := w.h.LocalClaim(3); c.Revision > 900 {
+			t.Errorf("%s: the claim for the whole range is %+v", test.name, c)
+		}
 	}
 }

@@ -3,6 +3,7 @@ package rangegroup
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -301,7 +302,7 @@ func (h *Host) Note(id ids.RangeID, c Claim) {
 	}
 	c.At = h.now()
 	applied := r.waits.index.Load()
-	r.claims.note(c.AtSafe(), applied)
+	r.claims.noteWithLocks(c, applied)
 	// A recovery starts a new log in a new generation, whose terms may repeat those of the lost one.
 	sameLog := c.Generation == r.shared.Load().desc.Generation
 	if g := r.group.Load(); g != nil && sameLog && c.CommittedTerm != 0 && c.Index > applied {
@@ -316,6 +317,24 @@ func (h *Host) LocalClaim(id ids.RangeID) (Claim, bool) {
 		return Claim{}, false
 	}
 	return r.claims.newest()
+}
+
+// LocalClaimBesideLocks returns a claim that the local replica can serve at once, but only for a span. It reaches further
+// than LocalClaim, which has to stay below the locks of other keys.
+func (h *Host) LocalClaimBesideLocks(id ids.RangeID, span ids.Span) (Claim, bool) {
+	r := h.replicas.Get(id)
+	if r == nil || r.quarantined.Load() {
+		return Claim{}, false
+	}
+	c, ok := r.claims.withLocks()
+	if !ok || c.Index > r.waits.index.Load() || c.Generation != r.shared.Load().desc.Generation {
+		return Claim{}, false
+	}
+	if slices.ContainsFunc(c.Locked, func(l LockedSpan) bool { return l.Span.Overlaps(span) }) {
+		return Claim{}, false
+	}
+	c.Locked = nil
+	return c, true
 }
 
 // WaitApplied returns once the local replica has applied index. It returns an error if the replica is gone or

@@ -36,7 +36,7 @@ func (o owner) Propose(data []byte) (uint64, error) { return (*o.r.group.Load())
 func (o owner) TellCommit(index uint64)             { (*o.r.group.Load()).TellCommit(index) }
 func (o owner) Watched() bool                       { return o.r.watched() }
 func (o owner) Subscribed() bool                    { return o.r.watched() || o.r.feeds.hasSubscribers() }
-func (o owner) NoteClaim(c Claim)                   { o.r.claims.note(c, o.r.applied.Index) }
+func (o owner) NoteClaim(c Claim)                   { o.r.claims.noteWithLocks(c, o.r.applied.Index) }
 func (o owner) NotLeader() error                    { return o.r.notLeader() }
 func (o owner) WrongRange() error                   { return o.r.wrongRange() }
 

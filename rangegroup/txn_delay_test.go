@@ -153,3 +153,13 @@ func TestForgetOfBatchIsDelayed(t *testing.T) {
 	w.do(3, putOf("b", "x"))
 	w.answered(forget)
 }
+
+// A range that waits to change takes no new locks. Otherwise transactions that overlap would keep it locked for good.
+func TestChangeRefusesNewLocks(t *testing.T) {
+	w := newStepWorld(t)
+	w.prepared(4, 1, "m")
+	w.begins(4, &pontoonpb.SplitRequest{Key: ids.UserKey([]byte("n")), NewRange: 9, Generation: 1})
+	if reply := w.do(4, prepareOf(2, 2, true, "n")).(*pontoonpb.PrepareReply); !reply.Refused {
+		t.Error("the Prepare has got its lock")
+	}
+}

@@ -85,6 +85,8 @@ type claims struct {
 		sync.Mutex
 		usable  Claim // Index is applied here
 		pending Claim // newest one whose Index is not applied yet
+		// locked is the newest claim with locks, while it reaches further than usable. It serves only other keys.
+		locked Claim
 	}
 }
 
@@ -101,6 +103,26 @@ func (c *claims) note(n Claim, applied uint64) {
 	c.useLocked(n)
 }
 
+// noteWithLocks is note for a claim that may list locks.
+func (c *claims) noteWithLocks(n Claim, applied uint64) {
+	c.note(n.AtSafe(), applied)
+	if len(n.Locked) == 0 {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n.Revision >= c.mu.locked.Revision && n.Revision > c.mu.usable.Revision {
+		c.mu.locked = n
+	}
+}
+
+// withLocks returns the newest claim with locks, if it reaches further than those without.
+func (c *claims) withLocks() (Claim, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.locked, c.mu.locked.Revision > 0
+}
+
 // applied promotes a pending claim once its index is reached.
 func (c *claims) applied(index uint64) {
 	c.mu.Lock()
@@ -114,6 +136,9 @@ func (c *claims) applied(index uint64) {
 func (c *claims) useLocked(n Claim) {
 	if n.Revision >= c.mu.usable.Revision {
 		c.mu.usable = n
+	}
+	if n.Revision >= c.mu.locked.Revision {
+		c.mu.locked = Claim{}
 	}
 }
 

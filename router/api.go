@@ -26,6 +26,7 @@ type Ranges interface {
 	ConfirmAllLocal(items []*pontoonpb.ConfirmItem, unproven bool, done func(int, rangegroup.Claim, error))
 	Note(r ids.RangeID, c rangegroup.Claim)
 	LocalClaim(r ids.RangeID) (rangegroup.Claim, bool)
+	LocalClaimBesideLocks(r ids.RangeID, span ids.Span) (rangegroup.Claim, bool)
 	WaitApplied(ctx context.Context, r ids.RangeID, index uint64) error
 	Read(ctx context.Context, r ids.RangeID, span ids.Span, at ids.Revision, q eval.Query) (eval.Part, error)
 	DescriptorsAround(span ids.Span) []*ids.Descriptor

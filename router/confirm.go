@@ -219,11 +219,7 @@ func (c *confirmer) decode(items []confirmItem, reply []byte) ([]rangegroup.Clai
 			At: time.Now(), Locked: decodeLocked(res.GetLocked()), Fence: res.GetAuthFence(),
 			CommittedTerm: res.GetCommittedTerm(),
 		}
-		// Serializable reads use cached claims without asking a leader, so cache only the part that no undecided
-		// transaction can change.
-		safe := claims[i]
-		safe.Revision, safe.Locked = safe.Safe(), nil
-		c.ranges.Note(items[i].id, safe)
+		c.ranges.Note(items[i].id, claims[i])
 		claims[i].Unproven = authorities[res.GetUnproven()]
 	}
 	return claims, errs, nil

@@ -44,7 +44,7 @@ func txnOfReads(reads ...*pb.RangeRequest) *pb.TxnRequest {
 func expectLatest(t *testing.T, c *clienttest.Cluster, n *clienttest.Node, req *pb.TxnRequest, value string) {
 	t.Helper()
 	rev := c.Nodes[c.Leader(rangeOfA)].Put(t, "a", value)
-	resp, err := n.Txn(t.Context(), req)
+	resp, err := n.Txn(context.Background(), req)
 	if err != nil {
 		t.Fatal(err)
 	}

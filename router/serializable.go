@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
@@ -41,7 +42,7 @@ func (rd *reader) serializable(attempt int) (*Route, ids.NodeID, error) {
 		if !r.local {
 			return rd.linearizable(attempt) // a read of one range is forwarded, and stays serializable
 		}
-		c, ok := client.ranges.LocalClaim(r.desc.ID)
+		c, ok := client.cachedClaim(r.desc.ID, rd.span)
 		rd.claims = append(rd.claims, c)
 		least, stale = min(least, c.Revision), stale || !client.seen.fresh(c, ok)
 	}
@@ -61,6 +62,16 @@ func (rd *reader) serializable(attempt int) (*Route, ids.NodeID, error) {
 		}
 	}
 	return failed, asked, err
+}
+
+// cachedClaim returns the local replica's best claim for a serializable read of a span. A busy range nearly always has
+// a lock whose Resolve is delayed, which must not send the readers of other keys to the leader. A claim beside locks is
+// only used while it is fresh: without quorum, a later read of a wider span could not match its revision.
+func (c *Client) cachedClaim(id ids.RangeID, span ids.Span) (rangegroup.Claim, bool) {
+	if claim, ok := c.ranges.LocalClaimBesideLocks(id, span); c.seen.fresh(claim, ok) {
+		return claim, true
+	}
+	return c.ranges.LocalClaim(id)
 }
 
 // recentEnough reports whether a serializable read may be served from the state at a revision. As in etcd, that

@@ -266,6 +266,9 @@ type served struct {
 func (sv *served) takeClaim(ctx context.Context, at ids.Revision) error {
 	client := sv.client
 	local, ok := client.ranges.LocalClaim(sv.id)
+	if sv.serializable {
+		local, ok = client.cachedClaim(sv.id, sv.part.span)
+	}
 	if ok && at > 0 && local.Revision >= at || sv.serializable && client.seen.fresh(local, ok) {
 		sv.claim, sv.asked = local, client.self
 		return nil

@@ -262,9 +262,7 @@ func (n *Node) Confirm(id ids.RangeID, gen ids.Generation, done func(rangegroup.
 		Locked: n.c.locked(id, rev), Fence: n.Fence,
 	}
 	finish := func() {
-		safe := c
-		safe.Revision, safe.Locked = c.Safe(), nil
-		n.Note(id, safe)
+		n.Note(id, c)
 		done(c, nil)
 	}
 	if hold == nil {
@@ -293,9 +291,14 @@ func (n *Node) ConfirmAllLocal(items []*pontoonpb.ConfirmItem, _ bool, done func
 func (n *Node) Note(id ids.RangeID, c rangegroup.Claim) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if c.Revision >= n.mu.claims[id].Revision {
-		n.mu.claims[id] = c
+	if c.Safe() >= n.mu.claims[id].Revision {
+		n.mu.claims[id] = c.AtSafe()
 	}
+}
+
+// LocalClaimBesideLocks implements router.Ranges. The node keeps no such claims.
+func (n *Node) LocalClaimBesideLocks(ids.RangeID, ids.Span) (rangegroup.Claim, bool) {
+	return rangegroup.Claim{}, false
 }
 
 // LocalClaim implements router.Ranges.
