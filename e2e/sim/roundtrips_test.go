@@ -39,6 +39,7 @@ var roundTripLimits = []struct {
 	{"compare and put", trips{1, 2}, trips{2, 3}, trips{2, 3}, 0.5, (*traveller).compareAndPut},
 	{"failed compare", trips{1, 2}, trips{1, 2}, trips{1, 2}, 1, (*traveller).failCompare},
 	{"get", trips{1, 1}, trips{1, 2}, trips{1, 1}, 1, (*traveller).get},
+	{"read-only Txn", trips{1, 1}, trips{1, 2}, trips{1, 1}, 1, (*traveller).readOnlyTxn},
 	{"list of 4 ranges", trips{1, 1}, trips{2, 2}, trips{1, 1}, 1, (*traveller).list},
 	{"lease grant", trips{1, 2}, trips{2, 3}, trips{2, 3}, 0.5, (*traveller).grant},
 	{"keep-alive", trips{1, 2}, trips{1, 2}, trips{1, 2}, 1, (*traveller).keepAlive},
@@ -98,6 +99,33 @@ func TestRoundTrips(t *testing.T) {
 	}
 }
 
+// TestRoundTripsWithoutReplica: a read-only Txn takes no more round trips than a get, through a node that lacks its range.
+func TestRoundTripsWithoutReplica(t *testing.T) {
+	longtest.Skip(t)
+	bubble(t, func(t *testing.T) {
+		c := New(t, Options{
+			Seed: 1, Nodes: 6, Splits: -1, Policy: node.LeadersGathered, Delay: roundTrip / 2, Jitter: time.Microsecond, Sync: -1, Drift: -1,
+			Configure: manualPlacement,
+		})
+		time.Sleep(10 * time.Second)
+		d, err := c.Node(1).Process().RangeOf(t.Context(), []byte(Key(0)))
+		c.must(err)
+		for i := 1; i <= c.Size(); i++ {
+			if _, local := d.On(c.Node(i).ID()); local {
+				continue
+			}
+			tr := c.newTraveller(t.Context(), i)
+			c.must(tr.get()) // finds the leader
+			get := c.medianTrips(tr, "get", (*traveller).get)
+			txn := c.medianTrips(tr, "read-only Txn", (*traveller).readOnlyTxn)
+			if t.Logf("node %d: get %.2f, read-only Txn %.2f", i, get, txn); txn > get+roundTripSlack {
+				t.Errorf("node %d: the Txn takes more round trips than a get", i)
+			}
+			_ = tr.Close()
+		}
+	})
+}
+
 // placeLeaders waits until the leaders are where the layout wants them. It returns the node that leads the
 // first range and the leases, and one that does not.
 func (c *Cluster) placeLeaders() (leader, elsewhere int) {
@@ -153,35 +181,45 @@ func (c *Cluster) countTrips(i int) (counts []float64) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
-	tr := &traveller{ctx: ctx, Client: c.Client(i, nil)}
+	tr := c.newTraveller(ctx, i)
 	defer func() { _ = tr.Close() }()
 	for sample := range tr.farLeases {
 		lease, err := tr.Grant(ctx, 600)
 		c.must(err)
 		tr.farLeases[sample] = lease.ID
 	}
-	rng := rand.New(rand.NewPCG(c.opt.Seed, 0))
 	for _, row := range roundTripLimits {
-		var took []time.Duration
-		for tr.sample = range tripSamples {
-			// The pause lets the previous request finish its background work, and varies the phase.
-			time.Sleep(3*roundTrip + time.Duration(rng.Int64N(int64(roundTrip))))
-			began := time.Now()
-			if err := row.run(tr); err != nil {
-				c.t.Fatalf("%s through node %d: %v", row.request, i, err)
-			}
-			took = append(took, time.Since(began))
-		}
-		slices.Sort(took)
-		counts = append(counts, float64(took[tripSamples/2])/float64(roundTrip))
+		counts = append(counts, c.medianTrips(tr, row.request, row.run))
 	}
 	return counts
+}
+
+// medianTrips returns the round trips of one kind of request.
+func (c *Cluster) medianTrips(tr *traveller, request string, run func(*traveller) error) float64 {
+	c.t.Helper()
+	var took []time.Duration
+	for tr.sample = range tripSamples {
+		// The pause lets the previous request finish its background work, and varies the phase.
+		time.Sleep(3*roundTrip + time.Duration(tr.rng.Int64N(int64(roundTrip))))
+		began := time.Now()
+		if err := run(tr); err != nil {
+			c.t.Fatalf("%s: %v", request, err)
+		}
+		took = append(took, time.Since(began))
+	}
+	slices.Sort(took)
+	return float64(took[tripSamples/2]) / float64(roundTrip)
+}
+
+func (c *Cluster) newTraveller(ctx context.Context, through int) *traveller {
+	return &traveller{ctx: ctx, Client: c.Client(through, nil), rng: rand.New(rand.NewPCG(c.opt.Seed, 0))}
 }
 
 // traveller sends the requests of TestRoundTrips. Later rows use the revision and leases of earlier ones.
 type traveller struct {
 	*clientv3.Client
 	ctx    context.Context
+	rng    *rand.Rand
 	sample int
 	rev    int64
 	leases [tripSamples]clientv3.LeaseID
@@ -217,6 +255,10 @@ func (tr *traveller) compareAndPut() error { return tr.putIf(tr.rev, true) }
 func (tr *traveller) failCompare() error { return tr.putIf(1, false) }
 
 func (tr *traveller) get() error { return errorOf(tr.Get(tr.ctx, Key(0))) }
+
+func (tr *traveller) readOnlyTxn() error {
+	return errorOf(tr.Txn(tr.ctx).Then(clientv3.OpGet(Key(0)), clientv3.OpGet(Key(1))).Commit())
+}
 
 func (tr *traveller) list() error { return errorOf(tr.Get(tr.ctx, keysStart, clientv3.WithPrefix())) }
 

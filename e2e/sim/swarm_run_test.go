@@ -222,6 +222,7 @@ func (r *swarmRun) startWorkloads() {
 		{"bursts", func() { r.every(2*time.Second, r.burst) }},
 		{"crowds", func() { r.every(2*time.Second, r.crowd) }},
 		{"chains", func() { r.every(2*time.Second, r.chain) }},
+		{"chains", func() { r.every(2*time.Second, r.createFiles) }},
 		{"past-counts", func() { r.every(600*time.Millisecond, r.countPast) }},
 		{"compaction", func() { r.every(oneOf(r.rng, 2*time.Second, 4*time.Second, 4*time.Second), r.compact) }},
 		{"invalid-settings", func() { r.every(3*time.Second, r.putInvalidSetting) }},

@@ -37,6 +37,18 @@ func (s *swarm) drawTransactions(odds float64) {
 	}
 }
 
+// createFiles acts like a metadata store. It reads a directory in a read-only Txn, which a node without a replica
+// forwards, and writes it together with a distant key. In quick succession, that makes ranges delay their Resolves.
+func (r *swarmRun) createFiles(ctx context.Context, n *Node, rng *rand.Rand) {
+	inode := swarmKey(rng.IntN(swarmKeys / 2))
+	for range 3 {
+		directory := swarmKey(swarmKeys/2 + rng.IntN(swarmKeys/2))
+		r.send(ctx, n, &pb.TxnRequest{Success: []*pb.RequestOp{asRequestOp(&pb.RangeRequest{Key: []byte(directory)})}})
+		r.send(ctx, n, &pb.TxnRequest{Success: []*pb.RequestOp{asRequestOp(r.paddedPut(directory, 0)), asRequestOp(r.paddedPut(inode, 0))}})
+		r.send(ctx, n, &pb.RangeRequest{Key: []byte(swarmKey(rng.IntN(swarmKeys / 2))), Serializable: true})
+	}
+}
+
 // chain sends transactions at once, each of which shares a key with the previous one. They can form one batch, but
 // rarely have a common range, so the placement group decides. The largest batches exceed its lowered limits.
 func (r *swarmRun) chain(ctx context.Context, n *Node, rng *rand.Rand) {
