@@ -96,7 +96,7 @@ func (r *costRig) cost(t *testing.T, metric string, shape txnShape, callers, n i
 	return cost
 }
 
-// A Txn logs one entry at its anchor, two in each other range that it writes, and none where it only compares. The limits
+// A Txn logs one entry at its anchor, one in each other busy range that it writes, and none where it only compares. The limits
 // leave room for the first Prepare and the last Forget of each range.
 func TestTxnEntries(t *testing.T) {
 	longtest.Skip(t)
@@ -107,8 +107,8 @@ func TestTxnEntries(t *testing.T) {
 			callers int
 			limit   float64
 		}{
-			{txnShape{2, 1, 100}, 1, 1.3}, {txnShape{2, 2, 100}, 1, 3.3}, {txnShape{4, 2, 100}, 1, 3.3},
-			{txnShape{2, 2, 100}, 16, 2.6}, {txnShape{4, 2, 100}, 16, 2.6}, {txnShape{4, 2, 100}, 200, 1},
+			{txnShape{2, 1, 100}, 1, 1.3}, {txnShape{2, 2, 100}, 1, 2.4}, {txnShape{4, 2, 100}, 1, 2.4},
+			{txnShape{2, 2, 100}, 16, 1.8}, {txnShape{4, 2, 100}, 16, 1.8}, {txnShape{4, 2, 100}, 200, 0.7},
 		} {
 			if got := r.cost(t, "pontoon_raft_proposals_total", c.shape, c.callers, 300+3*c.callers); got > c.limit {
 				t.Errorf("%+v, %d callers: %.2f entries per Txn, want at most %v", c.shape, c.callers, got, c.limit)
