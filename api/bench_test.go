@@ -34,7 +34,8 @@ func (q quickRanges) ConfirmAllLocal(items []*pontoonpb.ConfirmItem, _ bool, don
 func (q quickRanges) LocalClaim(ids.RangeID) (rangegroup.Claim, bool) {
 	return rangegroup.Claim{Revision: 1 << 40, Index: 5, At: time.Now()}, true
 }
-func (q quickRanges) WaitApplied(context.Context, ids.RangeID, uint64) error { return nil }
+func (q quickRanges) WaitApplied(context.Context, ids.RangeID, uint64) error             { return nil }
+func (q quickRanges) ReadTogether(_ []rangegroup.LogPosition, f func(rangegroup.Reader)) { f(q) }
 func (q quickRanges) Read(context.Context, ids.RangeID, ids.Span, ids.Revision, eval.Query) (eval.Part, error) {
 	return eval.Part{KVs: []*mvccpb.KeyValue{{}}, Count: 1}, nil
 }

@@ -10,10 +10,14 @@ import (
 	"github.com/pontoon-kv/pontoon/storage/rangestats"
 )
 
-// readPart reads a span from the replica's state. counter is nil if no history was used to count.
+// readPart reads a span from the replica's state. shared may be nil. counter is nil if no history was used to count.
 func (r *Replica) readPart(
-	span ids.Span, at, floor ids.Revision, q eval.Query,
+	shared *storage.View, span ids.Span, at, floor ids.Revision, q eval.Query,
 ) (part eval.Part, counter *keycount.Counter, err error) {
+	if shared != nil && span.Single() { // counts need a view that is newer than their statistics
+		part, err = eval.ReadPart(shared, span, at, q)
+		return part, nil, err
+	}
 	applied, stats := r.waits.index.Load(), r.stats.table.Load()
 	if q.CountOnly && stats != nil && !span.Single() {
 		if plan := stats.Plan(span, at, applied); plan.Done() {

@@ -361,6 +361,14 @@ func (h *Host) Read(
 	if r == nil {
 		return eval.Part{}, &ids.WrongRangeError{Range: id}
 	}
+	return h.read(ctx, r, nil, span, at, q)
+}
+
+// read is Read of a replica. If view is nil, it pins one of its own.
+func (h *Host) read(
+	ctx context.Context, r *Replica, view *storage.View, span ids.Span, at ids.Revision, q eval.Query,
+) (eval.Part, error) {
+	id := r.id
 	s := r.shared.Load()
 	if s.gone || !s.desc.Span.Covers(span) {
 		return eval.Part{}, r.wrongRangeShared()
@@ -368,7 +376,7 @@ func (h *Host) Read(
 	if r.quarantined.Load() {
 		return eval.Part{}, r.errQuarantined()
 	}
-	part, counter, err := r.readPart(span, at, s.gcFloor, q)
+	part, counter, err := r.readPart(view, span, at, s.gcFloor, q)
 	if err != nil {
 		return eval.Part{}, err
 	}

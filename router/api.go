@@ -29,6 +29,7 @@ type Ranges interface {
 	LocalClaimBesideLocks(r ids.RangeID, span ids.Span) (rangegroup.Claim, bool)
 	WaitApplied(ctx context.Context, r ids.RangeID, index uint64) error
 	Read(ctx context.Context, r ids.RangeID, span ids.Span, at ids.Revision, q eval.Query) (eval.Part, error)
+	ReadTogether(needed []rangegroup.LogPosition, f func(rangegroup.Reader))
 	DescriptorsAround(span ids.Span) []*ids.Descriptor
 	Status(r ids.RangeID) (rangegroup.Status, bool)
 }

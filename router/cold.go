@@ -95,7 +95,7 @@ func (gr *getRunner) readCold(b *batch, gets []*Get, applied time.Time) {
 			if g := same[i]; g.route == nil && time.Since(queued) > batchedWaitMax {
 				g.fail(errCongested)
 			} else {
-				gr.serve(b, g, applied)
+				gr.serve(gr.ranges, b, g, applied)
 			}
 		}
 		switch flow := getsOf(same[0].of.id); {

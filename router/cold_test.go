@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/router/clienttest"
@@ -29,6 +30,8 @@ type coldReplicas struct {
 	*clienttest.Node
 	io *diskio.Disk
 }
+
+func (r coldReplicas) ReadTogether(_ []rangegroup.LogPosition, f func(rangegroup.Reader)) { f(r) }
 
 func (r coldReplicas) Read(ctx context.Context, id ids.RangeID, s ids.Span, at ids.Revision, q eval.Query) (eval.Part, error) {
 	time.Sleep(diskLatency)

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -121,7 +122,12 @@ type getRunner struct {
 // wait on separate goroutines, so that they do not delay the others.
 func (gr *getRunner) readGets(b *batch, err error) {
 	b.ended, b.err = time.Now(), err
-	slices.SortFunc(b.gets, compareGets)
+	slices.SortFunc(b.gets, func(x, y *Get) int {
+		if order := compareGets(x, y); order != 0 {
+			return order
+		}
+		return bytes.Compare(x.span.Start, y.span.Start) // neighbors then find their tables and blocks open
+	})
 	var ready []*Get
 	for same := range groupGets(b.gets) {
 		claim, err := b.claim(same[0].item)
@@ -201,21 +207,44 @@ func (gr *getRunner) awaitApplied(id ids.RangeID, index uint64, timeout time.Dur
 // readEach serves reads that need not wait for their replica.
 func (gr *getRunner) readEach(b *batch, gets []*Get) {
 	applied := time.Now()
-	for i, g := range gets {
-		if gr.disk.Cold() {
-			gr.readCold(b, gets[i:], applied)
-			return
-		}
-		gr.serve(b, g, applied)
+	var rest []*Get
+	if len(gets) > 1 && !gr.disk.Cold() {
+		gr.ranges.ReadTogether(b.positions(gets), func(from rangegroup.Reader) { rest = gr.readCached(from, b, gets, applied) })
+	} else {
+		rest = gr.readCached(gr.ranges, b, gets, applied)
+	}
+	if len(rest) > 0 {
+		gr.readCold(b, rest, applied)
 	}
 }
 
+// readCached serves reads until the disk turns cold, and returns the others.
+func (gr *getRunner) readCached(from rangegroup.Reader, b *batch, gets []*Get, applied time.Time) (rest []*Get) {
+	for i, g := range gets {
+		if gr.disk.Cold() {
+			return gets[i:]
+		}
+		gr.serve(from, b, g, applied)
+	}
+	return nil
+}
+
+// positions returns the log indexes that some reads of a batch need.
+func (b *batch) positions(gets []*Get) (needed []rangegroup.LogPosition) {
+	for same := range groupGets(gets) {
+		if claim, err := b.claim(same[0].item); err == nil {
+			needed = append(needed, rangegroup.LogPosition{Range: same[0].of.id, Index: claim.Index})
+		}
+	}
+	return needed
+}
+
 // serve completes one read. applied is when its wait for the replica ended.
-func (gr *getRunner) serve(b *batch, g *Get, applied time.Time) {
+func (gr *getRunner) serve(from rangegroup.Reader, b *batch, g *Get, applied time.Time) {
 	claim, err := b.claim(g.item)
 	var resp *pb.RangeResponse
 	if err == nil {
-		resp, err = g.read(gr, &claim)
+		resp, err = g.read(gr, from, &claim)
 	} else if g.route != nil {
 		gr.leaders.handleReadError(err, g.route, g.asked.Leader)
 	}
@@ -235,7 +264,7 @@ func (gr *getRunner) serve(b *batch, g *Get, applied time.Time) {
 }
 
 // read reads the local replica with a claim.
-func (g *Get) read(gr *getRunner, claim *rangegroup.Claim) (resp *pb.RangeResponse, err error) {
+func (g *Get) read(gr *getRunner, from rangegroup.Reader, claim *rangegroup.Claim) (resp *pb.RangeResponse, err error) {
 	defer func() {
 		if recover() != nil {
 			resp, err = nil, errPanicked // Read hits the same panic, and there it fails only this request
@@ -261,7 +290,7 @@ func (g *Get) read(gr *getRunner, claim *rangegroup.Claim) (resp *pb.RangeRespon
 	var part [1]eval.Part
 	q := eval.PlanRange(g.req)
 	q.Duplicates = g.duplicates
-	if part[0], err = gr.ranges.Read(g.ctx, g.of.id, g.span, at, q); err != nil {
+	if part[0], err = from.Read(g.ctx, g.of.id, g.span, at, q); err != nil {
 		return nil, err
 	}
 	resp = eval.Assemble(g.req, part[:])

@@ -27,6 +27,8 @@ func (s stalledReplicas) WaitApplied(ctx context.Context, id ids.RangeID, _ uint
 	return ctx.Err()
 }
 
+func (r stalledReplicas) ReadTogether(_ []rangegroup.LogPosition, f func(rangegroup.Reader)) { f(r) }
+
 func (stalledReplicas) Read(context.Context, ids.RangeID, ids.Span, ids.Revision, eval.Query) (eval.Part, error) {
 	return eval.Part{}, nil
 }

@@ -377,6 +377,9 @@ func (n *Node) Read(
 	return part, err
 }
 
+// ReadTogether implements router.Ranges.
+func (n *Node) ReadTogether(_ []rangegroup.LogPosition, f func(rangegroup.Reader)) { f(n) }
+
 // DescriptorsAround implements router.Ranges. It returns all replicas, which the contract allows.
 func (n *Node) DescriptorsAround(ids.Span) []*ids.Descriptor { return n.Descriptors() }
 
