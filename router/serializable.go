@@ -133,6 +133,7 @@ func (rd *reader) freshen(attempt int) {
 	begun := time.Now()
 	ctx := deadlineContext{Context: &rd.ctx, at: begun.Add(freshBudget)}
 	defer ctx.release()
+	cached := slices.Clone(rd.claims)
 	rd.tickets = client.askLeaders(rd.tickets[:0], rd.routes, attempt)
 	for i, r := range rd.routes {
 		c, err := rd.tickets[i].wait(&ctx)
@@ -147,13 +148,14 @@ func (rd *reader) freshen(attempt int) {
 		}
 	}
 	rd.t.claim.add(time.Since(begun), rd.routes[0], rd.tickets[0].asked)
-	rd.settleOrStepBack(&ctx)
+	rd.settleOrStepBack(&ctx, cached)
 }
 
 // settleOrStepBack settles locks below the claims' revision, if that is possible within the budget. Otherwise
 // it lowers the claim's revision to below the lock. So a serializable read never waits for a transaction
-// whose coordinator or anchor may be dead.
-func (rd *reader) settleOrStepBack(ctx *deadlineContext) {
+// whose coordinator or anchor may be dead. It never steps back behind the cached claims, by which the read was found
+// recent enough.
+func (rd *reader) settleOrStepBack(ctx *deadlineContext, cached []rangegroup.Claim) {
 	client, at := rd.client, rd.claims[0].Revision
 	for i := range rd.claims {
 		at = min(at, rd.claims[i].Revision)
@@ -179,6 +181,9 @@ func (rd *reader) settleOrStepBack(ctx *deadlineContext) {
 				c.Revision = max(after, 1)
 				if local, ok := client.ranges.LocalClaim(r.desc.ID); ok && local.Revision > after {
 					*c = local
+				}
+				if cached[i].Revision > c.Revision {
+					*c = cached[i]
 				}
 			}
 		}
