@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/breaker"
@@ -49,6 +50,8 @@ type Client struct {
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
 	probes   *tasks.Group // of the breakers and of followers: at most one for each range, or pair of nodes
+
+	forwardedReads atomic.Int32 // how many of forwards are read-only Txns
 }
 
 // New makes a client. It starts nothing: the first request does.

@@ -7,3 +7,6 @@ const (
 	FewGets      = fewGets
 	BatchGetsMax = batchGetsMax
 )
+
+// ForwardedReadsMax is for the tests of package router_test.
+const ForwardedReadsMax = forwardedReadsMax

@@ -206,7 +206,7 @@ func (with Coordinators) execute(ctx context.Context, c *Client, call *pontoonpb
 	case *pb.TxnRequest:
 		spans := eval.TxnSpans(r)
 		if len(spans.Writes) == 0 && len(spans.Reads) > 0 {
-			return c.serveForwardedRead(ctx, r)
+			return c.serveForwardedRead(ctx, r, spans.Reads)
 		}
 		return with.Txn(ctx, r, spans, forwardedBytesMax)
 	case *pb.DeleteRangeRequest:

@@ -4,9 +4,11 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -41,7 +43,7 @@ func (c *Client) remoteRangeOf(spans []ids.Span) *Route {
 // forwardRead has the leader of a range execute a read-only Txn. If done is false, the caller has to execute it,
 // and so retries and finds a new leader like any read.
 func (c *Client) forwardRead(ctx context.Context, r *Route, req *pb.TxnRequest, t *timing) (_ proto.Message, done bool, err error) {
-	ctx, cancel := context.WithTimeout(liveness.Interruptible(ctx), c.CallTimeout())
+	call, cancel := context.WithTimeout(liveness.Interruptible(ctx), c.CallTimeout())
 	defer cancel()
 	var leader ids.NodeID
 	toLeader := func() (*Route, ids.NodeID) {
@@ -50,8 +52,11 @@ func (c *Client) forwardRead(ctx context.Context, r *Route, req *pb.TxnRequest, 
 	}
 	begun := time.Now()
 	resp := &pb.TxnResponse{}
-	done, err = c.forward(ctx, toLeader, pontoonpb.RangeCall_TXN, req, resp, &pontoonpb.RangeReply{})
+	done, err = c.forward(call, toLeader, pontoonpb.RangeCall_TXN, req, resp, &pontoonpb.RangeReply{})
 	t.remote.add(time.Since(begun), r, leader)
+	if ambiguous := done && err != nil && !IsStatus(err); ambiguous && ctx.Err() == nil {
+		c.leaders.handleReadError(err, r, leader) // or the next attempt would wait for the same node
+	}
 	if !done || err != nil {
 		return nil, done && isVerdict(err), err
 	}
@@ -65,17 +70,19 @@ func isVerdict(err error) bool {
 	return IsStatus(err) && code != codes.Unavailable && code != codes.DeadlineExceeded && code != codes.Canceled
 }
 
-var errLargeRead = status.Error(codes.ResourceExhausted, "pontoon: the response is too large for a forwarded read")
+// forwardedReadsMax leaves most of forwardsMax to writes, even if many reads wait for a stuck lock.
+const forwardedReadsMax = forwardsMax / 4
+
+var errManyReads = status.Error(codes.ResourceExhausted, "pontoon: too many forwarded reads")
 
 // serveForwardedRead executes another node's read-only Txn. That node has reserved no memory for the response, so it has to
-// read large values itself.
-func (c *Client) serveForwardedRead(ctx context.Context, req *pb.TxnRequest) (proto.Message, error) {
-	resp, _, err := c.ReadTxn(ctx, req)
-	if err != nil {
-		return nil, err
+// read large values itself. It does so after any ResourceExhausted.
+func (c *Client) serveForwardedRead(ctx context.Context, req *pb.TxnRequest, spans []ids.Span) (proto.Message, error) {
+	defer c.forwardedReads.Add(-1)
+	if c.forwardedReads.Add(1) > forwardedReadsMax {
+		return nil, errManyReads
 	}
-	if proto.Size(resp) > fewBytes {
-		return nil, errLargeRead
-	}
-	return resp, nil
+	memory := &eval.Allowance{Broker: c.memory, Class: budget.Lists, Max: fewBytes}
+	defer memory.Grant.Done()
+	return c.evaluateAsRead(ctx, req, spans, memory, &timing{start: time.Now()})
 }

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -126,6 +128,43 @@ func TestForwardedReadFails(t *testing.T) {
 			})
 		})
 	}
+}
+
+// After a leader has left a forwarded read without a response, the read does not wait for it a second time.
+func TestForwardedReadLeavesSilentLeader(t *testing.T) {
+	runForwarding(t, true, func(c *clienttest.Cluster, n *clienttest.Node) {
+		c.Lead(rangeOfA, followerNode)
+		c.Nodes[leaderNode].Handlers[router.CallForward] = func(ids.NodeID, []byte, func([]byte, error)) {}
+		n.OnCall = func(to ids.NodeID, kind router.CallKind, _ []byte) (error, bool) {
+			if _, hint := n.Client.Leader(ids.UserKey([]byte("a"))); kind == router.CallConfirm && hint == leaderNode {
+				t.Errorf("node %v is asked while the silent node still counts as the leader", to)
+			}
+			return nil, true
+		}
+		expectLatest(t, c, n, txnOfReads(get("a")), "new")
+	})
+}
+
+// Reads that have to wait take only a part of the leader's capacity for forwarded requests.
+func TestForwardedReadsAreLimited(t *testing.T) {
+	runForwarding(t, true, func(c *clienttest.Cluster, n *clienttest.Node) {
+		const excess = 5
+		release := holdClaims(c.Nodes[leaderNode])
+		var wg sync.WaitGroup
+		for range router.ForwardedReadsMax + excess {
+			wg.Go(func() {
+				if _, err := n.Txn(context.Background(), txnOfReads(get("a"))); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		synctest.Wait()
+		if n.Calls(router.CallConfirm) == 0 {
+			t.Error("the leader has accepted all reads")
+		}
+		release()
+		wg.Wait()
+	})
 }
 
 // A large response is read in the usual way, which counts its memory on the client's node.

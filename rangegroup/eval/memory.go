@@ -21,6 +21,8 @@ type Allowance struct {
 	// Class is budget.Lists if the owner can wait and try again. Otherwise it is budget.Writes, for which
 	// lists always leave room.
 	Class budget.Class
+	// Max, if positive, is the size of keys and values beyond which a response fails with ResourceExhausted.
+	Max int64
 	// Grant is the memory that it holds. The owner may set it beforehand, and must release it.
 	Grant budget.Grant
 	// Short is the number of bytes that a request needed when it failed for lack of memory, or 0.
@@ -41,6 +43,9 @@ func (e *evaluator) keep(bytes int) error {
 	if e.kept += int64(bytes); e.env.ResponseMax > 0 && e.kept > int64(e.env.ResponseMax) {
 		return ErrLargeResponse
 	}
+	if a.exceedsMax(e.kept) {
+		return errAboveMax
+	}
 	if a == nil || a.Broker.Limit() == 0 || e.kept <= int64(freeBytes.Get()) {
 		return nil
 	}
@@ -51,6 +56,10 @@ func (e *evaluator) keep(bytes int) error {
 	a.used, e.charged = a.used+need-e.charged, need
 	return a.grow(a.used, need)
 }
+
+var errAboveMax = status.Error(codes.ResourceExhausted, "pontoon: the response is larger than its caller allows")
+
+func (a *Allowance) exceedsMax(bytes int64) bool { return a != nil && a.Max > 0 && bytes > a.Max }
 
 // Most returns how many bytes of keys one response may have, or 0 if there is no limit.
 func (a *Allowance) Most() int64 {
@@ -63,6 +72,9 @@ func (a *Allowance) Most() int64 {
 // Reserve takes the memory for keys that are read before the evaluation, which then uses the same memory for
 // its response. bytes is the size of all such keys. The errors are those of an evaluation that lacks memory.
 func (a *Allowance) Reserve(bytes int64) error {
+	if a.exceedsMax(bytes) {
+		return errAboveMax
+	}
 	if a.Broker.Limit() == 0 || bytes <= int64(freeBytes.Get()) {
 		return nil
 	}
