@@ -28,15 +28,14 @@ func (h *Host) ReadTogether(needed []LogPosition, f func(Reader)) {
 	for i, at := range needed {
 		v.replicas[i] = h.viewed(at)
 	}
-	v.view = h.engine.View()
-	defer v.view.Close()
+	defer v.close()
 	f(v)
 }
 
-// sharedView is a view, and the state of the replicas just before it was pinned.
+// sharedView is a view, and the state of the replicas before it was pinned.
 type sharedView struct {
 	host     *Host
-	view     *storage.View
+	view     *storage.View // pinned by the first read; the batches that a shutdown fails must not touch the engine
 	replicas []viewedReplica
 }
 
@@ -68,5 +67,14 @@ func (v *sharedView) Read(ctx context.Context, id ids.RangeID, span ids.Span, at
 	if !listed || outdated {
 		return v.host.Read(ctx, id, span, at, q)
 	}
+	if v.view == nil {
+		v.view = v.host.engine.View()
+	}
 	return v.host.read(ctx, r, v.view, span, at, q)
+}
+
+func (v *sharedView) close() {
+	if v.view != nil {
+		v.view.Close()
+	}
 }

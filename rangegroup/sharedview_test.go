@@ -25,6 +25,12 @@ func TestReadTogether(t *testing.T) {
 		w := idleLeader(t)
 		w.h.register(w.r).Seal()
 		w.h.ReadTogether(test.needed(w.r.applied.Index), func(reader Reader) {
+			if reader.(*sharedView).view != nil {
+				t.Errorf("%s: a view is pinned before any read", test.name)
+			}
+			if _, err := reader.Read(t.Context(), 3, span("first", ""), 1, eval.Query{}); err != nil {
+				t.Fatal(err)
+			}
 			w.send(&pb.PutRequest{Key: []byte("late")})
 			w.seq.answer(nil, 1)
 			w.r.process(w.g)
