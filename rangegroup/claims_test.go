@@ -75,6 +75,9 @@ func TestFollowerTakesCommit(t *testing.T) {
 	if w.g.noted != (storage.EntryID{}) {
 		t.Errorf("entry %+v counts as committed", w.g.noted)
 	}
+	if w.g.wakes != 1 {
+		t.Errorf("the replica has asked its leader %d times, want once", w.g.wakes)
+	}
 	w.h.Note(3, Claim{Revision: 5, Index: next, Generation: 1, CommittedTerm: 7})
 	if want := (storage.EntryID{Term: 7, Index: next}); w.g.noted != want {
 		t.Errorf("entry %+v counts as committed, want %+v", w.g.noted, want)

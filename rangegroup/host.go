@@ -303,11 +303,17 @@ func (h *Host) Note(id ids.RangeID, c Claim) {
 	c.At = h.now()
 	applied := r.waits.index.Load()
 	r.claims.noteWithLocks(c, applied)
+	g := r.group.Load()
+	if g == nil || c.CommittedTerm == 0 || c.Index <= applied {
+		return
+	}
 	// A recovery starts a new log in a new generation, whose terms may repeat those of the lost one.
 	sameLog := c.Generation == r.shared.Load().desc.Generation
-	if g := r.group.Load(); g != nil && sameLog && c.CommittedTerm != 0 && c.Index > applied {
-		(*g).NoteCommitted(storage.EntryID{Term: c.CommittedTerm, Index: c.Index})
+	if !sameLog {
+		(*g).Wake() // asks the leader for the commit index, which it has not announced
+		return
 	}
+	(*g).NoteCommitted(storage.EntryID{Term: c.CommittedTerm, Index: c.Index})
 }
 
 // LocalClaim returns the newest claim that the local replica can serve at once.
