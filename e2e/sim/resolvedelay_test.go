@@ -35,23 +35,28 @@ func (c *Cluster) crossFromFirstKey(callers int) (stop func()) {
 	return func() { cancel(); wg.Wait() }
 }
 
-// A merge stops the callers, so the other ranges get no further entries. The merge gives up before the delay of their
-// Resolves would end by itself.
+// The anchor of batches splits and merges under load. It also does so just after the load, when the other ranges get no
+// further entries: a merge gives up before the delay of their Resolves would end by itself.
 func TestMergeUnderCrossingTxns(t *testing.T) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed, Splits: 3, Policy: node.LeadersSpread, Configure: manualPlacement})
 		time.Sleep(5 * time.Second) // leaders move to their places
-		defer c.crossFromFirstKey(16)()
 		for i := range 3 {
+			stop := c.crossFromFirstKey(16)
+			defer stop()
 			time.Sleep(100 * time.Millisecond)
 			if err := c.Split(1+i, Key(1)); err != nil {
 				t.Fatalf("split %d: %v", i, err)
 			}
 			time.Sleep(100 * time.Millisecond)
+			if i > 0 {
+				stop()
+			}
 			if err := c.Merge(1+i, Key(0)); err != nil {
 				t.Fatalf("merge %d: %v", i, err)
 			}
+			stop()
 		}
 	})
 }
