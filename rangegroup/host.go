@@ -3,6 +3,7 @@ package rangegroup
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -292,12 +293,27 @@ func (h *Host) confirm(id ids.RangeID, c *pipeline.Confirmation) {
 	}
 }
 
-// Note records a claim that the range's leader made, for serializable reads at this node's replica.
+// Note passes a claim that the range's leader made to this node's replica. The replica keeps it for serializable reads,
+// and learns from it what is committed.
 func (h *Host) Note(id ids.RangeID, c Claim) {
-	if r := h.replicas.Get(id); r != nil {
-		c.At = h.now()
-		r.claims.note(c.AtSafe(), r.waits.index.Load())
+	r := h.replicas.Get(id)
+	if r == nil {
+		return
 	}
+	c.At = h.now()
+	applied := r.waits.index.Load()
+	r.claims.noteWithLocks(c, applied)
+	g := r.group.Load()
+	if g == nil || c.CommittedTerm == 0 || c.Index <= applied {
+		return
+	}
+	// A recovery starts a new log in a new generation, whose terms may repeat those of the lost one.
+	sameLog := c.Generation == r.shared.Load().desc.Generation
+	if !sameLog {
+		(*g).Wake() // asks the leader for the commit index, which it has not announced
+		return
+	}
+	(*g).NoteCommitted(storage.EntryID{Term: c.CommittedTerm, Index: c.Index})
 }
 
 // LocalClaim returns the newest claim that the local replica can serve at once.
@@ -307,6 +323,24 @@ func (h *Host) LocalClaim(id ids.RangeID) (Claim, bool) {
 		return Claim{}, false
 	}
 	return r.claims.newest()
+}
+
+// LocalClaimBesideLocks returns a claim that the local replica can serve at once, but only for a span. It reaches further
+// than LocalClaim, which has to stay below the locks of other keys.
+func (h *Host) LocalClaimBesideLocks(id ids.RangeID, span ids.Span) (Claim, bool) {
+	r := h.replicas.Get(id)
+	if r == nil || r.quarantined.Load() {
+		return Claim{}, false
+	}
+	c, ok := r.claims.withLocks()
+	if !ok || c.Index > r.waits.index.Load() || c.Generation != r.shared.Load().desc.Generation {
+		return Claim{}, false
+	}
+	if slices.ContainsFunc(c.Locked, func(l LockedSpan) bool { return l.Span.Overlaps(span) }) {
+		return Claim{}, false
+	}
+	c.Locked = nil
+	return c, true
 }
 
 // WaitApplied returns once the local replica has applied index. It returns an error if the replica is gone or
@@ -333,6 +367,14 @@ func (h *Host) Read(
 	if r == nil {
 		return eval.Part{}, &ids.WrongRangeError{Range: id}
 	}
+	return h.read(ctx, r, nil, span, at, q)
+}
+
+// read is Read of a replica. If view is nil, it pins one of its own.
+func (h *Host) read(
+	ctx context.Context, r *Replica, view *storage.View, span ids.Span, at ids.Revision, q eval.Query,
+) (eval.Part, error) {
+	id := r.id
 	s := r.shared.Load()
 	if s.gone || !s.desc.Span.Covers(span) {
 		return eval.Part{}, r.wrongRangeShared()
@@ -340,7 +382,7 @@ func (h *Host) Read(
 	if r.quarantined.Load() {
 		return eval.Part{}, r.errQuarantined()
 	}
-	part, counter, err := r.readPart(span, at, s.gcFloor, q)
+	part, counter, err := r.readPart(view, span, at, s.gcFloor, q)
 	if err != nil {
 		return eval.Part{}, err
 	}

@@ -26,8 +26,10 @@ type Ranges interface {
 	ConfirmAllLocal(items []*pontoonpb.ConfirmItem, unproven bool, done func(int, rangegroup.Claim, error))
 	Note(r ids.RangeID, c rangegroup.Claim)
 	LocalClaim(r ids.RangeID) (rangegroup.Claim, bool)
+	LocalClaimBesideLocks(r ids.RangeID, span ids.Span) (rangegroup.Claim, bool)
 	WaitApplied(ctx context.Context, r ids.RangeID, index uint64) error
 	Read(ctx context.Context, r ids.RangeID, span ids.Span, at ids.Revision, q eval.Query) (eval.Part, error)
+	ReadTogether(needed []rangegroup.LogPosition, f func(rangegroup.Reader))
 	DescriptorsAround(span ids.Span) []*ids.Descriptor
 	Status(r ids.RangeID) (rangegroup.Status, bool)
 }
@@ -123,6 +125,8 @@ type Config struct {
 	Tracer Tracer
 	// ChunkBytes is the target size of the chunks of a stream (default: etcd's greatest request).
 	ChunkBytes int
+	// ForwardsReads, if set, reports whether all nodes serve forwarded read-only Txns. Otherwise none is forwarded.
+	ForwardsReads func() bool
 	// OnDescriptor, if set, is called with each descriptor that enters the range cache. It must not block.
 	OnDescriptor func(*ids.Descriptor)
 	Logger       *zap.Logger
