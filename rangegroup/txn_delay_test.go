@@ -69,6 +69,19 @@ func TestResolveDelayEnds(t *testing.T) {
 	}
 }
 
+// Another coordinator's batch must not leave out a member for the lock of a transaction that has been acknowledged.
+func TestDelayedLockIsNotSkipped(t *testing.T) {
+	w := newStepWorld(t)
+	resolve := w.delayed(4, w.busyCommit(0))
+	op := volatilePrepareOf(2, "m")
+	op.Attempt.Node++
+	op.Optional = []uint32{0}
+	if reply := w.do(4, op).(*pontoonpb.PrepareReply); len(reply.Skipped) > 0 {
+		t.Error("the Prepare has skipped the lock")
+	}
+	w.answered(resolve)
+}
+
 // Claims and volatile locks of other keys need no entry, so they do not end the delay.
 func TestResolveDelayContinues(t *testing.T) {
 	w := newStepWorld(t)
@@ -154,7 +167,7 @@ func TestForgetOfBatchIsDelayed(t *testing.T) {
 	w.answered(forget)
 }
 
-// A range that waits to change takes no new locks. Otherwise transactions that overlap would keep it locked for good.
+// A range that waits to change takes no new locks. Otherwise transactions that overlap would keep it locked forever.
 func TestChangeRefusesNewLocks(t *testing.T) {
 	w := newStepWorld(t)
 	w.prepared(4, 1, "m")

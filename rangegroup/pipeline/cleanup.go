@@ -84,7 +84,7 @@ func (pl *Pipeline) reviewDelayed() bool {
 	if len(pl.cleanup.delayed) == 0 {
 		return false
 	}
-	entryDue := slices.ContainsFunc(pl.queue.items, func(p *Proposal) bool { return !pl.txns.Unlogged(p.Op) })
+	entryDue := slices.ContainsFunc(pl.queue.items, func(p *Proposal) bool { return !pl.txns.MayPassDelayed(p.Op) })
 	if !entryDue && !pl.cleanupAwaited() && pl.waitUntil(pl.cleanup.delayUntil) {
 		return false
 	}

@@ -26,11 +26,13 @@ func (t *table) MayDelay(op proto.Message) bool {
 	return false
 }
 
-// Unlogged reports whether a request only takes or releases volatile locks, which usually needs no entry.
-func (t *table) Unlogged(op proto.Message) bool {
+// MayPassDelayed reports whether a request only takes or releases volatile locks, which usually needs no entry. A Prepare that
+// would skip a lock may not pass, because the lock's holder may have committed already.
+func (t *table) MayPassDelayed(op proto.Message) bool {
 	switch op := op.(type) {
 	case *pontoonpb.PrepareRequest:
-		return op.Volatile
+		_, skipped := t.skipContested(wire.AttemptFromProto(op.Attempt), op)
+		return op.Volatile && len(skipped) == 0
 	case *pontoonpb.ResolveRequest:
 		h := t.prepared[wire.AttemptFromProto(op.Attempt)]
 		return h != nil && h.volatile

@@ -228,9 +228,9 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 
 // skipContested returns the locks that a Prepare has to take, and the positions of the optional ones that it skips. The
 // attempts of its own coordinator are worth waiting for, because that sends a conflicting batch only once they are decided.
-func (p *Participant) skipContested(a ids.Attempt, op *pontoonpb.PrepareRequest) (locks []*pontoonpb.TxnLock, skipped []uint32) {
+func (t *table) skipContested(a ids.Attempt, op *pontoonpb.PrepareRequest) (locks []*pontoonpb.TxnLock, skipped []uint32) {
 	for _, i := range op.Optional {
-		if int(i) < len(op.Locks) && p.locks.Contested(a, lockFromProto(op.Locks[i])) {
+		if int(i) < len(op.Locks) && t.locks.Contested(a, lockFromProto(op.Locks[i])) {
 			skipped = append(skipped, i)
 		}
 	}
