@@ -131,6 +131,7 @@ func (w *fastPathWrite) written(resp proto.Message) {
 		w.call.Run(func() { w.end(nil, err) })
 		return
 	}
+	sampleWrite(&svc.pace.sampled, &w.mutation)
 	svc.fill(headerOf(resp))
 	w.succeed(resp, &svc.pace.writes)
 }

@@ -82,6 +82,7 @@ func (svc *Services) write(ctx context.Context, m *router.Mutation, size int) (p
 	if err != nil {
 		return nil, err
 	}
+	sampleWrite(&svc.pace.sampled, m)
 	svc.fill(headerOf(resp))
 	return resp, nil
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/api/usage"
+	"github.com/pontoon-kv/pontoon/internal/observe/crossing"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -16,6 +17,7 @@ import (
 type pace struct {
 	writes, reads latencies
 	users         usage.Meter // only with auth enabled
+	sampled       crossing.Sampler
 
 	mu   sync.Mutex
 	past []paceSample // guarded by mu: the oldest first

@@ -84,6 +84,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 			c := s.cluster()
 			s.reports.forgetMerged(c)
 			s.reports.followCopies(c)
+			s.reviewLinks(c)
 			s.chooseLeaders(&chooser, c)
 			steps := s.jobSteps(c)
 			plan := planner.Plan(c)
@@ -176,9 +177,11 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	jobs, firstOnDemand := s.mu.catalog.Jobs(), s.mu.catalog.FirstOnDemand()
 	limits, _ := s.mu.catalog.Setting(setting.Shares)
 	staged, _ := s.mu.catalog.Setting(setting.Staging)
+	links, _ := s.mu.catalog.Setting(setting.Links)
 	s.mu.Unlock()
 	c := &balancer.Cluster{Now: now, Settings: set, Ranges: make([]balancer.Range, 0, len(ranges))}
 	st := &s.reports
+	c.Links = st.links.findings(s.cfg.Wall.Now(), links)
 	for chunk := range slices.Chunk(ranges, rangesPerLock) {
 		st.mu.Lock()
 		for _, d := range chunk {
@@ -268,6 +271,7 @@ func fillRange(r *balancer.Range, rs *rangeReport, now time.Duration) {
 	if k := p.GetSplitKey(); len(k) > 0 && r.Desc.Span.Contains(k) {
 		r.SplitKey = k
 	}
+	r.Cuts = cutsWithin(r.Desc.Span, p.GetCuts())
 }
 
 // nodeLocked returns the planner's view of a node. reports.mu must be held.

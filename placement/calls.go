@@ -3,6 +3,7 @@ package placement
 import (
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
@@ -208,7 +209,8 @@ func queryCatalog(b *catalog.Catalog, q *pontoonpb.BookQuery) *pontoonpb.Placeme
 	if q.GetSettings() {
 		m.SettingsVersion = b.SettingsVersion()
 		for name, value := range b.Settings() {
-			if name != overview.EventsSetting && selectsSetting(q.GetSettingsPrefixes(), name) { // the events are large
+			private := name == overview.EventsSetting || name == setting.Links // both are large, and the links have keys
+			if !private && selectsSetting(q.GetSettingsPrefixes(), name) {
 				m.Settings = append(m.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})
 			}
 		}

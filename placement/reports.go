@@ -46,6 +46,7 @@ type reports struct {
 	fitness fitness // guarded by mu
 	staging staging // guarded by mu
 	zone    balancer.ZoneWatch
+	links   links
 }
 
 // nodeReport is the newest report of a node, and when it arrived.
@@ -117,6 +118,7 @@ func (s *reports) forget() {
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
 	s.quotas, s.fitness, s.zone = quotas{}, fitness{}, balancer.ZoneWatch{}
 	s.staging = staging{}
+	s.links.forget()
 	s.ended = outcomes{done: map[ids.RangeID]*doing{}, failed: map[ids.RangeID]bool{}, retries: retry.Log{}, copying: map[copyKey]doing{}}
 	s.seen, s.scatters, s.copies = seen{history: &overview.History{}}, nil, nil
 }
@@ -191,6 +193,7 @@ func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) 
 		s.nodes[node].reserved = known.reserved
 	}
 	s.copies.take(now, r.GetSnapshots())
+	s.links.take(r.GetWriteSamples())
 	led := make(map[ids.RangeID]bool, len(r.GetRanges()))
 	for _, rr := range r.GetRanges() {
 		id := ids.RangeID(rr.GetRangeId())

@@ -7,14 +7,12 @@ import (
 	"sort"
 
 	"github.com/pontoon-kv/pontoon/internal/observe/cost"
+	"github.com/pontoon-kv/pontoon/internal/observe/crossing"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 const (
-	// crossingMax is the share of a range's work that may cross its new boundaries. A cross-range Txn costs several
-	// times as much as a local one, so more would use up the gain.
-	crossingMax = 0.2
 	// A boundary may be off by depthWorth of a piece to be one directory closer to the root. That spares watches and
 	// rare lists, which samples do not show.
 	depthWorth = 0.1
@@ -52,7 +50,7 @@ func (l LoadSampler) Divide(pieces int) cost.Division {
 		switch {
 		case keys == nil && shareOf(all, ids.Span.Single) > 0.5:
 			d.Obstacle = cost.SingleKey
-		case keys == nil || shareOf(all, crosses) > crossingMax:
+		case keys == nil || shareOf(all, crosses) > crossing.Max:
 			d.Obstacle = cost.Crossed
 		case steadiness(all, keys) < steadyMin:
 			return cost.Division{Obstacle: cost.Moving}
@@ -105,7 +103,7 @@ func chooseCuts(cuts []cut, pieces int) (keys [][]byte) {
 		best, least := cut{}, math.Inf(1)
 		for _, c := range cuts {
 			off := math.Abs(c.before - float64(n)*piece)
-			penalty := off + c.crossing/crossingMax + depthWorth*piece*float64(c.depth)
+			penalty := off + c.crossing/crossing.Max + depthWorth*piece*float64(c.depth)
 			if off <= piece/2 && c.before-last >= piece/2 && penalty < least {
 				best, least = c, penalty
 			}

@@ -5,7 +5,7 @@ import "github.com/pontoon-kv/pontoon/proto/ids"
 // DataSize is the size of a range: all versions of its keys and values, before compression. Unlike disk usage, it does
 // not change with flushes and compactions.
 type DataSize struct {
-	// SplitPoint has Keys and Middle as of the last FindSplitKey. Bytes is current, and History is an estimate.
+	// SplitPoint has Keys, Middle and Cuts as of the last FindSplitKey. Bytes is current, and History is an estimate.
 	SplitPoint
 	// Added is the number of bytes written since the last FindSplitKey.
 	Added uint64
@@ -64,6 +64,7 @@ func (h *Host) FindSplitKey(id ids.RangeID) (_ SplitPoint, err error) {
 	if t != nil && t.Histogram(finder.add) {
 		total, _ := t.Total()
 		s.Bytes, s.History, s.Keys, s.Middle = uint64(total.Bytes), uint64(total.Bytes-total.Live), total.Keys, finder.middle()
+		s.Cuts = finder.cuts()
 	} else {
 		view := h.engine.View()
 		defer view.Close()

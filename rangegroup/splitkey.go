@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/crossing"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -21,6 +22,8 @@ type SplitPoint struct {
 	Keys    int64
 	// Middle is an addressed key, nil if the range has fewer than two keys.
 	Middle []byte
+	// Cuts are the alternatives to Middle, and Middle itself, in key order. A lease range has none.
+	Cuts []crossing.Cut
 }
 
 // findSplit reads all keys of a span.
@@ -35,7 +38,7 @@ func findSplit(view *storage.View, span ids.Span) (SplitPoint, error) {
 		history += uint64(all - newest)
 		return true
 	})
-	return SplitPoint{Bytes: s.total, History: history, Keys: s.keys, Middle: s.middle()}, err
+	return SplitPoint{Bytes: s.total, History: history, Keys: s.keys, Middle: s.middle(), Cuts: s.cuts()}, err
 }
 
 // findLeaseSplit is findSplit for a lease range. It counts leases as keys, and returns the median lease.
@@ -85,6 +88,8 @@ const (
 	stretchesMax = 1024
 	// A boundary closer to the root is preferred if it leaves at least this share of the bytes on the smaller side.
 	cutShareLeast = 0.3
+	// cutParts is the number of equal parts of a range, each of which offers one cut.
+	cutParts = 16
 )
 
 func (s *splitKeyFinder) add(key []byte, size int) {
@@ -124,12 +129,36 @@ func (s *splitKeyFinder) halve() {
 	s.bounds, s.stretch = keep, 2*s.stretch
 }
 
+// boundaries returns the best boundary of each stretch, including the unfinished one.
+func (s *splitKeyFinder) boundaries() []boundary {
+	if s.candidate.key == nil {
+		return s.bounds
+	}
+	return append(slices.Clip(s.bounds), s.candidate)
+}
+
+// cuts returns the boundary closest to the root in each of cutParts parts. In the middle's part, it returns the middle.
+func (s *splitKeyFinder) cuts() (cuts []crossing.Cut) {
+	middle := s.middle()
+	var best [cutParts + 1]boundary
+	for _, b := range s.boundaries() {
+		chosen := &best[b.at*cutParts/max(s.total, 1)]
+		better := b.depth < chosen.depth && !bytes.Equal(chosen.key, middle)
+		if chosen.key == nil || better || bytes.Equal(b.key, middle) {
+			*chosen = b
+		}
+	}
+	for _, b := range best {
+		if b.key != nil {
+			cuts = append(cuts, crossing.Cut{Key: b.key, Below: float64(b.at) / float64(max(s.total, 1))})
+		}
+	}
+	return cuts
+}
+
 // middle returns the best boundary near the middle, or nil if there is no boundary.
 func (s *splitKeyFinder) middle() []byte {
-	bounds := s.bounds
-	if s.candidate.key != nil {
-		bounds = append(slices.Clip(bounds), s.candidate)
-	}
+	bounds := s.boundaries()
 	off := func(b boundary) uint64 { return max(b.at, s.total-b.at) - s.total/2 }
 	var best *boundary
 	for i := range bounds {

@@ -8,6 +8,22 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
+// checkCuts fails unless the cuts are few, in order, and include the middle.
+func checkCuts(t *testing.T, s *splitKeyFinder) {
+	t.Helper()
+	cuts := s.cuts()
+	hasMiddle := s.middle() == nil
+	for i, cut := range cuts {
+		hasMiddle = hasMiddle || string(cut.Key) == string(s.middle())
+		if i > 0 && (string(cut.Key) <= string(cuts[i-1].Key) || cut.Below <= cuts[i-1].Below) {
+			t.Errorf("the cut %+v follows %+v", cut, cuts[i-1])
+		}
+	}
+	if !hasMiddle || len(cuts) > cutParts || s.keys >= 1000 && len(cuts) < cutParts-1 {
+		t.Errorf("the middle is %q, and the cuts are %+v", s.middle(), cuts)
+	}
+}
+
 // TestMiddle: a range is split between directories near the middle, or else in the middle.
 func TestMiddle(t *testing.T) {
 	paths := func(dirs ...any) (keys []string) {
@@ -42,6 +58,7 @@ func TestMiddle(t *testing.T) {
 			for _, k := range c.keys {
 				s.add([]byte(k), 1000)
 			}
+			checkCuts(t, &s)
 			got := string(s.middle())
 			if got == c.want {
 				return

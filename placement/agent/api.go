@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/crossing"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/multiraft"
@@ -55,6 +56,8 @@ type Deps struct {
 	// Rates returns how much the clients of this node do, and Sending the copies that it sends.
 	Rates   func() *pontoonpb.Rates
 	Sending func() []multiraft.Sending
+	// SampledWrites returns a sample of its clients' writes since the last call.
+	SampledWrites func() []crossing.Sample
 	// SetSnapshotRate overrides the bytes per second at which this node sends copies. 0 restores its own limit.
 	SetSnapshotRate func(bytesPerSecond int64)
 	// CPUs returns how many CPUs this process has used since the last call, and how many it may use. Only the

@@ -135,6 +135,7 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 	if whole || !r.partial() {
 		visit, r.scanned = append(a.leadership.led(), slices.Collect(maps.Keys(r.seen))...), time.Now()
 		slices.Sort(visit)
+		m.WriteSamples = a.writeSamples()
 	}
 	for _, id := range slices.Compact(visit) {
 		if s, here := a.ranges.Status(id); here && s.Raft.Role == multiraft.Leader {
@@ -217,6 +218,9 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	p.DeletionBytes = r.deletionBytes(&o.size, size, p.LeasedBytes, stored)
 	o.stored = stored
 	r.describeSplit(p, s, splitKey)
+	if splitKey != nil {
+		p.Cuts = cutsToProto(size.Cuts)
+	}
 	o.near, o.leases, o.bytes, o.measured, o.splitKey = near, s.Leases, size.Bytes, size.Measured, splitKey
 	for _, node := range near { // every report replaces the last one, so each has this list
 		p.CaughtUp = append(p.CaughtUp, uint64(node))

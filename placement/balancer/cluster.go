@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/observe/cost"
+	"github.com/pontoon-kv/pontoon/internal/observe/crossing"
+	"github.com/pontoon-kv/pontoon/placement/balancer/link"
 	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 	"github.com/pontoon-kv/pontoon/placement/internal/retry"
 	"github.com/pontoon-kv/pontoon/placement/inventory"
@@ -30,6 +32,8 @@ type Cluster struct {
 	Latency time.Duration
 	// FailedSteps says which steps have failed lately, and when they may be retried.
 	FailedSteps retry.Log
+	// Links says which keys are linked by Txns, and where few writes would cross a split. ReviewLinks updates it.
+	Links link.Findings
 
 	// forecast is set in the clusters of a Forecast.
 	forecast bool
@@ -160,6 +164,8 @@ type Range struct {
 	Failed inventory.Failures
 	// SplitKey is the addressed key at which the leader proposes a split, by load or size, or nil.
 	SplitKey []byte
+	// Cuts are further keys at which a large range could be split, in key order.
+	Cuts []crossing.Cut
 	// HotKey says that a single key causes the load, so that a split would not help. Kept says that an
 	// operator split at the range's start, so that the range is not merged into its left neighbour.
 	HotKey, Kept bool

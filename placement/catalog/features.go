@@ -43,6 +43,7 @@ const (
 	FeatureEndedLeases     = "ended-leases"
 	FeatureClosedTenants   = "closed-tenants"
 	FeatureTenantIdentity  = "tenant-identity"
+	FeatureLinkedKeys      = "linked-keys"
 )
 
 type feature struct {
@@ -75,6 +76,8 @@ var gated = []feature{
 	{FeatureClosedTenants, "checking a new tenant's prefix against writes in flight"},
 	// A node of 0.9.0 cannot confirm the tenant, which would stop a standby that relies on that.
 	{FeatureTenantIdentity, "standbys that notice the deletion of their tenant without the root role"},
+	// A placement leader of 0.9.0 would split such a range again, and its nodes send no samples.
+	{FeatureLinkedKeys, "keeping keys that Txns link in one range"},
 }
 
 // features has all features of this release.

@@ -2755,6 +2755,7 @@ type NodeReport struct {
 	Problems            []*NodeProblem         `protobuf:"bytes,82,rep,name=problems,proto3" json:"problems,omitempty"`                                                      // all of them, in every report
 	DiskBytes           uint64                 `protobuf:"varint,110,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`                                 // size of its disk, whatever its quota
 	PendingReserveBytes uint64                 `protobuf:"varint,120,opt,name=pending_reserve_bytes,json=pendingReserveBytes,proto3" json:"pending_reserve_bytes,omitempty"` // by how much the cost of deletion will lower free_bytes when the upgrade is finished
+	WriteSamples        []*WriteSample         `protobuf:"bytes,130,rep,name=write_samples,json=writeSamples,proto3" json:"write_samples,omitempty"`                         // of its own clients, since the last report
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -2978,6 +2979,74 @@ func (x *NodeReport) GetPendingReserveBytes() uint64 {
 	return 0
 }
 
+func (x *NodeReport) GetWriteSamples() []*WriteSample {
+	if x != nil {
+		return x.WriteSamples
+	}
+	return nil
+}
+
+// WriteSample has the lowest and the highest addressed key of a write; see package crossing.
+type WriteSample struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	First         []byte                 `protobuf:"bytes,1,opt,name=first,proto3" json:"first,omitempty"`
+	Last          []byte                 `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`      // empty: the same as first
+	Writes        uint64                 `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"` // that the sample stands for
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WriteSample) Reset() {
+	*x = WriteSample{}
+	mi := &file_placement_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WriteSample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WriteSample) ProtoMessage() {}
+
+func (x *WriteSample) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WriteSample.ProtoReflect.Descriptor instead.
+func (*WriteSample) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *WriteSample) GetFirst() []byte {
+	if x != nil {
+		return x.First
+	}
+	return nil
+}
+
+func (x *WriteSample) GetLast() []byte {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
+func (x *WriteSample) GetWrites() uint64 {
+	if x != nil {
+		return x.Writes
+	}
+	return 0
+}
+
 // NodeProblem is lasting trouble that a node has found itself.
 type NodeProblem struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2995,7 +3064,7 @@ type NodeProblem struct {
 
 func (x *NodeProblem) Reset() {
 	*x = NodeProblem{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3007,7 +3076,7 @@ func (x *NodeProblem) String() string {
 func (*NodeProblem) ProtoMessage() {}
 
 func (x *NodeProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3020,7 +3089,7 @@ func (x *NodeProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeProblem.ProtoReflect.Descriptor instead.
 func (*NodeProblem) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NodeProblem) GetKind() string {
@@ -3092,7 +3161,7 @@ type DiskReport struct {
 
 func (x *DiskReport) Reset() {
 	*x = DiskReport{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3173,7 @@ func (x *DiskReport) String() string {
 func (*DiskReport) ProtoMessage() {}
 
 func (x *DiskReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3186,7 @@ func (x *DiskReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskReport.ProtoReflect.Descriptor instead.
 func (*DiskReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DiskReport) GetReadUs() int64 {
@@ -3162,7 +3231,7 @@ type FailedReplica struct {
 
 func (x *FailedReplica) Reset() {
 	*x = FailedReplica{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3174,7 +3243,7 @@ func (x *FailedReplica) String() string {
 func (*FailedReplica) ProtoMessage() {}
 
 func (x *FailedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3187,7 +3256,7 @@ func (x *FailedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedReplica.ProtoReflect.Descriptor instead.
 func (*FailedReplica) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FailedReplica) GetRangeId() uint64 {
@@ -3239,7 +3308,7 @@ type LinkReport struct {
 
 func (x *LinkReport) Reset() {
 	*x = LinkReport{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3251,7 +3320,7 @@ func (x *LinkReport) String() string {
 func (*LinkReport) ProtoMessage() {}
 
 func (x *LinkReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3264,7 +3333,7 @@ func (x *LinkReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
 func (*LinkReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LinkReport) GetNode() uint64 {
@@ -3320,7 +3389,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3401,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3414,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -3425,7 +3494,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3437,7 +3506,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3450,7 +3519,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -3506,7 +3575,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3518,7 +3587,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3531,7 +3600,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -3604,7 +3673,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3616,7 +3685,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +3698,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -3694,7 +3763,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3706,7 +3775,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3719,7 +3788,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -3863,13 +3932,14 @@ type RangeReport struct {
 	LeasedBytes   uint64                 `protobuf:"varint,111,opt,name=leased_bytes,json=leasedBytes,proto3" json:"leased_bytes,omitempty"`       // size of its index of leased keys
 	StoredBytes   uint64                 `protobuf:"varint,112,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`       // estimated size on disk, at most bytes; 0: unknown
 	DeletionBytes uint64                 `protobuf:"varint,120,opt,name=deletion_bytes,json=deletionBytes,proto3" json:"deletion_bytes,omitempty"` // disk space that a node reserves for deleting its keys; 0 until the upgrade to 0.9.0 is finished
+	Cuts          []*Cut                 `protobuf:"bytes,130,rep,name=cuts,proto3" json:"cuts,omitempty"`                                         // where a large range could be split, in key order
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3881,7 +3951,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3894,7 +3964,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -4037,6 +4107,66 @@ func (x *RangeReport) GetDeletionBytes() uint64 {
 	return 0
 }
 
+func (x *RangeReport) GetCuts() []*Cut {
+	if x != nil {
+		return x.Cuts
+	}
+	return nil
+}
+
+// Cut is a key at which a range could be split.
+type Cut struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`       // addressed
+	Below         float32                `protobuf:"fixed32,2,opt,name=below,proto3" json:"below,omitempty"` // the share of the range's bytes that lies below it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Cut) Reset() {
+	*x = Cut{}
+	mi := &file_placement_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Cut) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Cut) ProtoMessage() {}
+
+func (x *Cut) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Cut.ProtoReflect.Descriptor instead.
+func (*Cut) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *Cut) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Cut) GetBelow() float32 {
+	if x != nil {
+		return x.Below
+	}
+	return 0
+}
+
 // Division has the keys that split a range into pieces of equal cost, or the reason why there are none.
 type Division struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4048,7 +4178,7 @@ type Division struct {
 
 func (x *Division) Reset() {
 	*x = Division{}
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4060,7 +4190,7 @@ func (x *Division) String() string {
 func (*Division) ProtoMessage() {}
 
 func (x *Division) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4073,7 +4203,7 @@ func (x *Division) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Division.ProtoReflect.Descriptor instead.
 func (*Division) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{38}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Division) GetKeys() [][]byte {
@@ -4113,7 +4243,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4125,7 +4255,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4138,7 +4268,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{39}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -4250,7 +4380,7 @@ type RuleQuery struct {
 
 func (x *RuleQuery) Reset() {
 	*x = RuleQuery{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4262,7 +4392,7 @@ func (x *RuleQuery) String() string {
 func (*RuleQuery) ProtoMessage() {}
 
 func (x *RuleQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4275,7 +4405,7 @@ func (x *RuleQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleQuery.ProtoReflect.Descriptor instead.
 func (*RuleQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RuleQuery) GetSuppose() []*SettingRecord {
@@ -4296,7 +4426,7 @@ type RuleReport struct {
 
 func (x *RuleReport) Reset() {
 	*x = RuleReport{}
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4308,7 +4438,7 @@ func (x *RuleReport) String() string {
 func (*RuleReport) ProtoMessage() {}
 
 func (x *RuleReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4321,7 +4451,7 @@ func (x *RuleReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleReport.ProtoReflect.Descriptor instead.
 func (*RuleReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{41}
+	return file_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RuleReport) GetRules() []*RuleStatus {
@@ -4369,7 +4499,7 @@ type RuleStatus struct {
 
 func (x *RuleStatus) Reset() {
 	*x = RuleStatus{}
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4381,7 +4511,7 @@ func (x *RuleStatus) String() string {
 func (*RuleStatus) ProtoMessage() {}
 
 func (x *RuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4394,7 +4524,7 @@ func (x *RuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleStatus.ProtoReflect.Descriptor instead.
 func (*RuleStatus) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{42}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RuleStatus) GetPrefix() string {
@@ -4537,7 +4667,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4549,7 +4679,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4562,7 +4692,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PlanReply) GetRules() *RuleReport {
@@ -4767,7 +4897,7 @@ type RangeLimit struct {
 
 func (x *RangeLimit) Reset() {
 	*x = RangeLimit{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4779,7 +4909,7 @@ func (x *RangeLimit) String() string {
 func (*RangeLimit) ProtoMessage() {}
 
 func (x *RangeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4792,7 +4922,7 @@ func (x *RangeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLimit.ProtoReflect.Descriptor instead.
 func (*RangeLimit) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RangeLimit) GetBytes() uint64 {
@@ -4839,7 +4969,7 @@ type BalanceHistory struct {
 
 func (x *BalanceHistory) Reset() {
 	*x = BalanceHistory{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4851,7 +4981,7 @@ func (x *BalanceHistory) String() string {
 func (*BalanceHistory) ProtoMessage() {}
 
 func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4864,7 +4994,7 @@ func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceHistory.ProtoReflect.Descriptor instead.
 func (*BalanceHistory) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *BalanceHistory) GetState() string {
@@ -4922,7 +5052,7 @@ type CauseTotals struct {
 
 func (x *CauseTotals) Reset() {
 	*x = CauseTotals{}
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4934,7 +5064,7 @@ func (x *CauseTotals) String() string {
 func (*CauseTotals) ProtoMessage() {}
 
 func (x *CauseTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4947,7 +5077,7 @@ func (x *CauseTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CauseTotals.ProtoReflect.Descriptor instead.
 func (*CauseTotals) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{46}
+	return file_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CauseTotals) GetCause() string {
@@ -4989,7 +5119,7 @@ type StepTotals struct {
 
 func (x *StepTotals) Reset() {
 	*x = StepTotals{}
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5001,7 +5131,7 @@ func (x *StepTotals) String() string {
 func (*StepTotals) ProtoMessage() {}
 
 func (x *StepTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5014,7 +5144,7 @@ func (x *StepTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepTotals.ProtoReflect.Descriptor instead.
 func (*StepTotals) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{47}
+	return file_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StepTotals) GetSteps() uint64 {
@@ -5057,7 +5187,7 @@ type PastChange struct {
 
 func (x *PastChange) Reset() {
 	*x = PastChange{}
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5069,7 +5199,7 @@ func (x *PastChange) String() string {
 func (*PastChange) ProtoMessage() {}
 
 func (x *PastChange) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5082,7 +5212,7 @@ func (x *PastChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastChange.ProtoReflect.Descriptor instead.
 func (*PastChange) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{48}
+	return file_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PastChange) GetTimeUnixMs() int64 {
@@ -5167,7 +5297,7 @@ type Repairs struct {
 
 func (x *Repairs) Reset() {
 	*x = Repairs{}
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5179,7 +5309,7 @@ func (x *Repairs) String() string {
 func (*Repairs) ProtoMessage() {}
 
 func (x *Repairs) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5192,7 +5322,7 @@ func (x *Repairs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repairs.ProtoReflect.Descriptor instead.
 func (*Repairs) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{49}
+	return file_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Repairs) GetActive() uint32 {
@@ -5229,7 +5359,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5241,7 +5371,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5254,7 +5384,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{50}
+	return file_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -5298,7 +5428,7 @@ type RuleTolerance struct {
 
 func (x *RuleTolerance) Reset() {
 	*x = RuleTolerance{}
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5310,7 +5440,7 @@ func (x *RuleTolerance) String() string {
 func (*RuleTolerance) ProtoMessage() {}
 
 func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5323,7 +5453,7 @@ func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleTolerance.ProtoReflect.Descriptor instead.
 func (*RuleTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{51}
+	return file_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RuleTolerance) GetPrefix() string {
@@ -5366,7 +5496,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5378,7 +5508,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5391,7 +5521,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{52}
+	return file_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -5437,7 +5567,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5449,7 +5579,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5462,7 +5592,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{53}
+	return file_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -5569,7 +5699,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[54]
+	mi := &file_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5581,7 +5711,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[54]
+	mi := &file_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5594,7 +5724,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{54}
+	return file_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -5702,7 +5832,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[55]
+	mi := &file_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5714,7 +5844,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[55]
+	mi := &file_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5727,7 +5857,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{55}
+	return file_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -5842,7 +5972,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[56]
+	mi := &file_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5854,7 +5984,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[56]
+	mi := &file_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5867,7 +5997,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{56}
+	return file_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -6016,7 +6146,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[57]
+	mi := &file_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6028,7 +6158,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[57]
+	mi := &file_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6041,7 +6171,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{57}
+	return file_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -6122,7 +6252,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[58]
+	mi := &file_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6134,7 +6264,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[58]
+	mi := &file_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6147,7 +6277,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{58}
+	return file_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -6444,7 +6574,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[59]
+	mi := &file_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6456,7 +6586,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[59]
+	mi := &file_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6469,7 +6599,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{59}
+	return file_placement_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -6736,7 +6866,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x0ecompact_tenant\x18\x1e \x01(\v2\x16.pontoonpb.TenantFloorH\x00R\rcompactTenant\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
-	"\x04kind\"\xb7\a\n" +
+	"\x04kind\"\xf5\a\n" +
 	"\n" +
 	"NodeReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12%\n" +
@@ -6769,7 +6899,12 @@ const file_placement_proto_rawDesc = "" +
 	"\bproblems\x18R \x03(\v2\x16.pontoonpb.NodeProblemR\bproblems\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18n \x01(\x04R\tdiskBytes\x122\n" +
-	"\x15pending_reserve_bytes\x18x \x01(\x04R\x13pendingReserveBytes\"\xdd\x01\n" +
+	"\x15pending_reserve_bytes\x18x \x01(\x04R\x13pendingReserveBytes\x12<\n" +
+	"\rwrite_samples\x18\x82\x01 \x03(\v2\x16.pontoonpb.WriteSampleR\fwriteSamples\"O\n" +
+	"\vWriteSample\x12\x14\n" +
+	"\x05first\x18\x01 \x01(\fR\x05first\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\fR\x04last\x12\x16\n" +
+	"\x06writes\x18\x03 \x01(\x04R\x06writes\"\xdd\x01\n" +
 	"\vNodeProblem\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
@@ -6855,7 +6990,7 @@ const file_placement_proto_rawDesc = "" +
 	"\vconnections\x18\x0e \x01(\x03R\vconnections\x123\n" +
 	"\x15connections_elsewhere\x18\x0f \x01(\x03R\x14connectionsElsewhere\x12\x16\n" +
 	"\x06leases\x18\x10 \x01(\x03R\x06leases\x12!\n" +
-	"\frange_leases\x18\x11 \x03(\x03R\vrangeLeases\"\xe3\x04\n" +
+	"\frange_leases\x18\x11 \x03(\x03R\vrangeLeases\"\x88\x05\n" +
 	"\vRangeReport\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -6881,7 +7016,11 @@ const file_placement_proto_rawDesc = "" +
 	"\ahistory\x18n \x01(\x04R\ahistory\x12!\n" +
 	"\fleased_bytes\x18o \x01(\x04R\vleasedBytes\x12!\n" +
 	"\fstored_bytes\x18p \x01(\x04R\vstoredBytes\x12%\n" +
-	"\x0edeletion_bytes\x18x \x01(\x04R\rdeletionBytes\":\n" +
+	"\x0edeletion_bytes\x18x \x01(\x04R\rdeletionBytes\x12#\n" +
+	"\x04cuts\x18\x82\x01 \x03(\v2\x0e.pontoonpb.CutR\x04cuts\"-\n" +
+	"\x03Cut\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
+	"\x05below\x18\x02 \x01(\x02R\x05below\":\n" +
 	"\bDivision\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
 	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\x92\x04\n" +
@@ -7174,7 +7313,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -7206,54 +7345,56 @@ var file_placement_proto_goTypes = []any{
 	(*Standing)(nil),            // 27: pontoonpb.Standing
 	(*PlacementCall)(nil),       // 28: pontoonpb.PlacementCall
 	(*NodeReport)(nil),          // 29: pontoonpb.NodeReport
-	(*NodeProblem)(nil),         // 30: pontoonpb.NodeProblem
-	(*DiskReport)(nil),          // 31: pontoonpb.DiskReport
-	(*FailedReplica)(nil),       // 32: pontoonpb.FailedReplica
-	(*LinkReport)(nil),          // 33: pontoonpb.LinkReport
-	(*Rates)(nil),               // 34: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 35: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 36: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 37: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 38: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 39: pontoonpb.RangeReport
-	(*Division)(nil),            // 40: pontoonpb.Division
-	(*PlanQuery)(nil),           // 41: pontoonpb.PlanQuery
-	(*RuleQuery)(nil),           // 42: pontoonpb.RuleQuery
-	(*RuleReport)(nil),          // 43: pontoonpb.RuleReport
-	(*RuleStatus)(nil),          // 44: pontoonpb.RuleStatus
-	(*PlanReply)(nil),           // 45: pontoonpb.PlanReply
-	(*RangeLimit)(nil),          // 46: pontoonpb.RangeLimit
-	(*BalanceHistory)(nil),      // 47: pontoonpb.BalanceHistory
-	(*CauseTotals)(nil),         // 48: pontoonpb.CauseTotals
-	(*StepTotals)(nil),          // 49: pontoonpb.StepTotals
-	(*PastChange)(nil),          // 50: pontoonpb.PastChange
-	(*Repairs)(nil),             // 51: pontoonpb.Repairs
-	(*FaultTolerance)(nil),      // 52: pontoonpb.FaultTolerance
-	(*RuleTolerance)(nil),       // 53: pontoonpb.RuleTolerance
-	(*DomainTolerance)(nil),     // 54: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 55: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 56: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 57: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 58: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 59: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 60: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 61: pontoonpb.GossipNotice
-	nil,                         // 62: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 63: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 64: pontoonpb.SequencerActivity.LastEntry
-	nil,                         // 65: pontoonpb.PlacementReply.DivideEntry
-	(*Descriptor)(nil),          // 66: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 67: pontoonpb.AuthCommand
-	(*DecisionCommand)(nil),     // 68: pontoonpb.DecisionCommand
-	(*AuthTenant)(nil),          // 69: pontoonpb.AuthTenant
-	(*LockHolder)(nil),          // 70: pontoonpb.LockHolder
-	(*SequencerAuthority)(nil),  // 71: pontoonpb.SequencerAuthority
-	(*DecideCall)(nil),          // 72: pontoonpb.DecideCall
-	(*KeySpan)(nil),             // 73: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 74: pontoonpb.AuthDelta
-	(*Error)(nil),               // 75: pontoonpb.Error
-	(*AuthChange)(nil),          // 76: pontoonpb.AuthChange
-	(*DecideReply)(nil),         // 77: pontoonpb.DecideReply
+	(*WriteSample)(nil),         // 30: pontoonpb.WriteSample
+	(*NodeProblem)(nil),         // 31: pontoonpb.NodeProblem
+	(*DiskReport)(nil),          // 32: pontoonpb.DiskReport
+	(*FailedReplica)(nil),       // 33: pontoonpb.FailedReplica
+	(*LinkReport)(nil),          // 34: pontoonpb.LinkReport
+	(*Rates)(nil),               // 35: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 36: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 37: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 38: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 39: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 40: pontoonpb.RangeReport
+	(*Cut)(nil),                 // 41: pontoonpb.Cut
+	(*Division)(nil),            // 42: pontoonpb.Division
+	(*PlanQuery)(nil),           // 43: pontoonpb.PlanQuery
+	(*RuleQuery)(nil),           // 44: pontoonpb.RuleQuery
+	(*RuleReport)(nil),          // 45: pontoonpb.RuleReport
+	(*RuleStatus)(nil),          // 46: pontoonpb.RuleStatus
+	(*PlanReply)(nil),           // 47: pontoonpb.PlanReply
+	(*RangeLimit)(nil),          // 48: pontoonpb.RangeLimit
+	(*BalanceHistory)(nil),      // 49: pontoonpb.BalanceHistory
+	(*CauseTotals)(nil),         // 50: pontoonpb.CauseTotals
+	(*StepTotals)(nil),          // 51: pontoonpb.StepTotals
+	(*PastChange)(nil),          // 52: pontoonpb.PastChange
+	(*Repairs)(nil),             // 53: pontoonpb.Repairs
+	(*FaultTolerance)(nil),      // 54: pontoonpb.FaultTolerance
+	(*RuleTolerance)(nil),       // 55: pontoonpb.RuleTolerance
+	(*DomainTolerance)(nil),     // 56: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 57: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 58: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 59: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 60: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 61: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 62: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 63: pontoonpb.GossipNotice
+	nil,                         // 64: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 65: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 66: pontoonpb.SequencerActivity.LastEntry
+	nil,                         // 67: pontoonpb.PlacementReply.DivideEntry
+	(*Descriptor)(nil),          // 68: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 69: pontoonpb.AuthCommand
+	(*DecisionCommand)(nil),     // 70: pontoonpb.DecisionCommand
+	(*AuthTenant)(nil),          // 71: pontoonpb.AuthTenant
+	(*LockHolder)(nil),          // 72: pontoonpb.LockHolder
+	(*SequencerAuthority)(nil),  // 73: pontoonpb.SequencerAuthority
+	(*DecideCall)(nil),          // 74: pontoonpb.DecideCall
+	(*KeySpan)(nil),             // 75: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 76: pontoonpb.AuthDelta
+	(*Error)(nil),               // 77: pontoonpb.Error
+	(*AuthChange)(nil),          // 78: pontoonpb.AuthChange
+	(*DecideReply)(nil),         // 79: pontoonpb.DecideReply
 }
 var file_placement_proto_depIdxs = []int32{
 	3,   // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -7261,7 +7402,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,   // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,   // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	10,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	66,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	68,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	9,   // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	19,  // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	10,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -7270,102 +7411,104 @@ var file_placement_proto_depIdxs = []int32{
 	14,  // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	15,  // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	16,  // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	67,  // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	69,  // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	17,  // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	68,  // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
+	70,  // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
 	7,   // 17: pontoonpb.PlacementCommand.compact_tenant:type_name -> pontoonpb.TenantFloor
 	7,   // 18: pontoonpb.TenantFloors.rows:type_name -> pontoonpb.TenantFloor
-	62,  // 19: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	64,  // 19: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,   // 20: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,   // 21: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	63,  // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
-	69,  // 23: pontoonpb.SettingRecord.tenant:type_name -> pontoonpb.AuthTenant
+	65,  // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	71,  // 23: pontoonpb.SettingRecord.tenant:type_name -> pontoonpb.AuthTenant
 	15,  // 24: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
 	24,  // 25: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
 	23,  // 26: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
-	70,  // 27: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
+	72,  // 27: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
 	1,   // 28: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
 	27,  // 29: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	71,  // 30: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	73,  // 30: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
 	26,  // 31: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	64,  // 32: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	66,  // 32: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
 	6,   // 33: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
 	10,  // 34: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
 	9,   // 35: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	19,  // 36: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	66,  // 37: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	58,  // 38: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	68,  // 37: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	60,  // 38: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
 	29,  // 39: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
 	10,  // 40: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
 	11,  // 41: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
 	13,  // 42: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
 	14,  // 43: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	41,  // 44: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	43,  // 44: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
 	15,  // 45: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
 	16,  // 46: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	67,  // 47: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	69,  // 47: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
 	17,  // 48: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	72,  // 49: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
+	74,  // 49: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
 	7,   // 50: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
-	39,  // 51: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	36,  // 52: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	34,  // 53: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	35,  // 54: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	33,  // 55: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	32,  // 56: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
-	31,  // 57: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
-	30,  // 58: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
-	37,  // 59: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	40,  // 60: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
-	11,  // 61: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	13,  // 62: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	42,  // 63: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	19,  // 64: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	19,  // 65: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	44,  // 66: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	52,  // 67: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
-	43,  // 68: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	56,  // 69: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	56,  // 70: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	13,  // 71: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	57,  // 72: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	56,  // 73: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	38,  // 74: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	56,  // 75: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	51,  // 76: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
-	52,  // 77: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	52,  // 78: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	55,  // 79: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	12,  // 80: pontoonpb.PlanReply.verdict:type_name -> pontoonpb.NodeVerdict
-	47,  // 81: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
-	46,  // 82: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
-	48,  // 83: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
-	50,  // 84: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
-	49,  // 85: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
-	49,  // 86: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
-	54,  // 87: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	53,  // 88: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	52,  // 89: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	10,  // 90: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	73,  // 91: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	10,  // 92: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	66,  // 93: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	19,  // 94: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	45,  // 95: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	13,  // 96: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	74,  // 97: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	75,  // 98: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	76,  // 99: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	38,  // 100: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	59,  // 101: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	65,  // 102: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	77,  // 103: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
-	8,   // 104: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
-	105, // [105:105] is the sub-list for method output_type
-	105, // [105:105] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	40,  // 51: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	37,  // 52: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	35,  // 53: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	36,  // 54: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	34,  // 55: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	33,  // 56: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	32,  // 57: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
+	31,  // 58: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
+	30,  // 59: pontoonpb.NodeReport.write_samples:type_name -> pontoonpb.WriteSample
+	38,  // 60: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	42,  // 61: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
+	41,  // 62: pontoonpb.RangeReport.cuts:type_name -> pontoonpb.Cut
+	11,  // 63: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	13,  // 64: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	44,  // 65: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	19,  // 66: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	19,  // 67: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	46,  // 68: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	54,  // 69: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	45,  // 70: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	58,  // 71: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	58,  // 72: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	13,  // 73: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	59,  // 74: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	58,  // 75: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	39,  // 76: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	58,  // 77: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	53,  // 78: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	54,  // 79: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	54,  // 80: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	57,  // 81: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	12,  // 82: pontoonpb.PlanReply.verdict:type_name -> pontoonpb.NodeVerdict
+	49,  // 83: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
+	48,  // 84: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
+	50,  // 85: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
+	52,  // 86: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
+	51,  // 87: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
+	51,  // 88: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
+	56,  // 89: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	55,  // 90: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	54,  // 91: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	10,  // 92: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	75,  // 93: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	10,  // 94: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	68,  // 95: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	19,  // 96: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	47,  // 97: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	13,  // 98: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	76,  // 99: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	77,  // 100: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	78,  // 101: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	39,  // 102: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	61,  // 103: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	67,  // 104: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	79,  // 105: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
+	8,   // 106: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
+	107, // [107:107] is the sub-list for method output_type
+	107, // [107:107] is the sub-list for method input_type
+	107, // [107:107] is the sub-list for extension type_name
+	107, // [107:107] is the sub-list for extension extendee
+	0,   // [0:107] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -7424,7 +7567,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   64,
+			NumMessages:   66,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

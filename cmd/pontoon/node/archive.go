@@ -367,7 +367,7 @@ func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, err
 func describesNodes(name string) bool {
 	switch name {
 	case overview.EventsSetting, overview.RecoveriesSetting,
-		placement.LeadersSetting, placement.ReplicationSetting, setting.Shares, setting.Staging, setting.KubernetesMembers:
+		placement.LeadersSetting, placement.ReplicationSetting, setting.Shares, setting.Staging, setting.Links, setting.KubernetesMembers:
 		return true
 	}
 	return strings.HasPrefix(name, overview.CorruptPrefix)

@@ -398,7 +398,7 @@ func (n *Node) openAgent() {
 		Adoptions: n.frontend.adoptions, Rates: n.frontend.services.Rates, Sending: n.groups.Sending, CPUs: cpus,
 		Links: n.mesh.Links, SyncLatency: n.groups.SyncLatency, QueueWait: n.groups.QueueWait, MachineBusy: machineBusy,
 		Failed: func() []*pontoonpb.FailedReplica { return failedReplicas(n) }, Problems: n.problems.List,
-		SetSnapshotRate: n.groups.SetSnapshotRate,
+		SetSnapshotRate: n.groups.SetSnapshotRate, SampledWrites: n.frontend.services.SampledWrites,
 	})
 }
 

@@ -53,6 +53,8 @@ func FromClient(name string, value []byte) error {
 		err = setting.Decode(name, value, &map[string]overview.PausedBy{})
 	case name == overview.EventsSetting, name == overview.RecoveriesSetting:
 		err = fmt.Errorf("invalid setting %q: the cluster records its events there; choose another name", name)
+	case name == setting.Links:
+		err = fmt.Errorf("invalid setting %q: the cluster records its linked keys there; choose another name", name)
 	}
 	return setting.Invalid(err)
 }
