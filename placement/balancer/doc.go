@@ -32,8 +32,10 @@
 //     do.
 //   - draft: the steps and refusals of the plan that is being made.
 //   - heir: a node that takes over data when another node's share is limited.
+//   - home: the nodes on which the ranges of a link merge.
 //   - layout: the assignment of a pool's ranges to copysets.
 //   - ledger: the planner's account of what each node will hold once all planned moves are done.
+//   - link: a span in which every boundary near the middle is crossed by many Txns (package link).
 //   - margin: how far a node may be from its quota before replicas move.
 //   - pool: the ranges with the same replication factor and the same eligible nodes.
 //   - recut: the replacement of the boundaries between adjacent busy ranges, so that each node can lead an equal piece.
@@ -81,6 +83,7 @@
 // # Other files
 //
 // strict.go keeps ranges off the nodes that their rules exclude.
+// linked.go and gather.go keep the keys that Txns link in one range, outside of any layout.
 // rangesize.go says how large ranges may be, runs.go keeps adjacent ones together, and shortfall.go sums up what fits nowhere.
 // Whether leaders are gathered or spread is not part of a plan. The caller asks a Chooser for it before each one.
 // The Chooser may also reserve the sequencer's node, which reserve.go and handover.go then free of busy ranges.

@@ -32,7 +32,7 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 		lines = append(lines, "on "+p.describe(s.node(), g, s.learner()))
 	}
 	lines = append(append(lines, p.describeRule(g)...), p.describeSpread(g))
-	lines = append(append(lines, p.describeSize(g.r)...), p.ledger.describeCost(g)...)
+	lines = slices.Concat(lines, p.describeLink(i), p.describeSize(i), p.ledger.describeCost(g))
 	for _, n := range g.voters {
 		if a := &p.ledger.nodes[n]; a.short && a.condition == healthy && !p.survey.isPlacement(i) && !p.queue.sheds(i, n) {
 			lines = append(lines, fmt.Sprintf("the replica stays on %s, which is %s, because %s", a.title(), a.shortage(), p.whyStays(i, n)))
@@ -212,6 +212,7 @@ func (p *Planner) levels(n int32) (lines []string) {
 		replicas = "balanced by their bytes, and not by their number"
 	}
 	lines = append(lines, "replicas: "+replicas, "bytes: "+bytes)
+	lines = append(lines, p.describeLinkedShare(n)...)
 	lines = append(lines, "requests: "+p.describeLoad(n))
 	lines = append(lines, p.usage.describeLimit(n)...)
 	return append(lines, fmt.Sprintf("leaders: %.0f", l.nodes[n].led))

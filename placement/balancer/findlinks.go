@@ -8,6 +8,15 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
+// effectiveLinks returns Links, without the links if an operator has fixed the size of ranges.
+func (c *Cluster) effectiveLinks() link.Findings {
+	found := c.Links
+	if !c.Settings.OnDemand {
+		found.Links = nil
+	}
+	return found
+}
+
 // ReviewLinks sets Links from a Finder's samples. The cluster must have all ranges, in key order. now is the wall-clock
 // time, because links outlive a placement leader.
 func (c *Cluster) ReviewLinks(f *link.Finder, now time.Time) {
@@ -31,6 +40,7 @@ func (c *Cluster) ReviewLinks(f *link.Finder, now time.Time) {
 		lacksCuts := r.liveBytes() > 2*set.SplitBytes && len(r.Cuts) == 0
 		ranges = append(ranges, link.Range{
 			ID: r.Desc.ID, Span: r.Desc.Span, Bytes: r.Bytes, LiveBytes: r.liveBytes(), Cuts: r.Cuts, Middle: r.SplitKey,
+			Small:    r.Bytes <= set.SplitBytes,
 			Unknown:  r.Unmeasured || lacksCuts,
 			Fixed:    r.Kept || set.Rules.IsBoundary(r.Desc.Span.Start),
 			Division: r.Division,

@@ -108,7 +108,7 @@ func (s *survey) closesNeedlessly(i int32, from, to []int32, n int32, before uin
 func (s *survey) findSpace(i int32, others []int32) spot {
 	o := s.pools[i]
 	if best := o.find(others); !best.exists() || s.fitsNow(i, best.node) {
-		return s.permitted(i, best)
+		return s.permitted(i, s.keepingWhole(i, others, best))
 	}
 	best := o.findBy(s.ledger.known, others, func(n int32) float64 {
 		switch key := o.places.keyOf(n); {
@@ -119,7 +119,7 @@ func (s *survey) findSpace(i int32, others []int32) spot {
 		}
 		return keyNone
 	})
-	return s.permitted(i, best)
+	return s.permitted(i, s.keepingWhole(i, others, best))
 }
 
 // findIgnoringSpace returns the best place beside others if all disks were large enough.

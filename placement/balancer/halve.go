@@ -9,7 +9,7 @@ import (
 
 // A split copies nothing, so a large range is halved before it moves if only a part of it has to. There are three reasons:
 // a node holds less than half its share (weights.go), the range fits on no disk, or it loads a hot node. While the reason
-// lasts, the pieces do not merge.
+// lasts, the pieces do not merge. A linked range (linked.go) is halved only to fit.
 
 // halfWorkMin is the utilization of a hot node from which a range's load is worth narrowing down.
 const halfWorkMin = 0.1
@@ -74,7 +74,7 @@ func (p *Planner) halveForRelief() {
 	}
 	u := &p.usage
 	for i := range int32(len(p.ranges)) {
-		if !p.survey.pools[i].hasChoice() {
+		if !p.survey.pools[i].hasChoice() || p.survey.marks[i]&linked != 0 {
 			continue
 		}
 		movable := p.queue.goals[i] == nil && p.survey.marks[i]&anchored == 0
@@ -107,7 +107,7 @@ func (p *Planner) halve() {
 			p.draft.refuse(i, -1, "waiting for its leader to find its middle: "+reason)
 			p.survey.marks[i] |= hasStep // a move would copy both halves
 		default:
-			p.splitAtProposal(i, reason)
+			p.splitAt(i, p.ledger.cheapestKey(&p.ranges[i]), reason)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/placement/balancer/link"
 	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -55,6 +56,8 @@ type account struct {
 	// share is the node's share of the work: the size of its disk in units of the mean, unless it is limited.
 	share float64
 	held  [measures]float64
+	// linkedBytes is the part of held[byBytes] that belongs to ranges with the mark linked. It is set by placeLinked.
+	linkedBytes float64
 	// led is the number of ranges that the node leads. ledLoad is their load.
 	led, ledLoad float64
 	// in and out count the snapshots in flight to and from the node.
@@ -105,6 +108,7 @@ type ledger struct {
 	// rangeLimit is the size above which a range on the tightest node is split.
 	rangeLimit uint64
 	staging    stagingLimits
+	links      link.Findings
 	// meanWeight is the mean weight of a range.
 	meanWeight float64
 

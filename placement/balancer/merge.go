@@ -30,6 +30,7 @@ func (p *Planner) merge() {
 			p.mergeOne(i)
 		}
 	}
+	p.mergeLinked()
 	p.mergeInPlace()
 }
 
@@ -191,7 +192,7 @@ func (s *survey) rested(i int32) bool {
 }
 
 // mergeable reports whether range i may be merged with its left neighbor now. Both must be measured, and no operator,
-// rule, load or leases may need the boundary.
+// rule, load or leases may need the boundary. Linked ranges merge only with each other, which mergeLinked plans.
 func (s *survey) mergeable(i int32) bool {
 	l, r := &s.ranges[i-1], &s.ranges[i]
 	switch {
@@ -207,7 +208,7 @@ func (s *survey) mergeable(i int32) bool {
 		return false
 	case !adjacent(l.Desc, r.Desc):
 		return false
-	case (s.marks[i-1]|s.marks[i])&straddles != 0:
+	case (s.marks[i-1]|s.marks[i])&(straddles|linked) != 0:
 		return false
 	}
 	return !s.set.Rules.IsBoundary(r.Desc.Span.Start)

@@ -24,6 +24,8 @@ type Move struct {
 	forcedOff ids.NodeID
 	// optional moves only tidy up: they even out bytes, reduce node pairs, or join runs. joins is set for the last.
 	optional, joins bool
+	// linked is set if the move was queued for a linked range.
+	linked bool
 	// absent has the lost nodes that could still return when the layout of this move was computed.
 	absent []ids.NodeID
 }
@@ -84,6 +86,10 @@ func (q *moveQueue) resume(moves map[ids.RangeID]*Move, set *Settings, l *ledger
 		}
 		if slices.ContainsFunc(m.absent, l.isHealthy) && s.marks[i]&(learning|busy) == 0 {
 			continue // it belongs to a layout without a node that is back, which still has most of its replicas
+		}
+		forBalance := m.Scheduler == Replicas || m.Scheduler == Hot
+		if forBalance && !m.linked && s.marks[i]&(linked|learning|busy) == linked {
+			continue // it was queued before the range was found to be linked
 		}
 		g := known[m]
 		if g == nil {
@@ -327,11 +333,15 @@ func (p *Planner) startMove(i int32) {
 }
 
 func (l *ledger) describeMove(g *goal) string {
-	names := make([]string, len(g.nodes))
-	for i, n := range g.nodes {
+	return "moving to " + l.titles(g.nodes) + ", which " + g.Reason
+}
+
+func (l *ledger) titles(nodes []int32) string {
+	names := make([]string, len(nodes))
+	for i, n := range nodes {
 		names[i] = l.nodes[n].title()
 	}
-	return "moving to " + strings.Join(names, ", ") + ", which " + g.Reason
+	return strings.Join(names, ", ")
 }
 
 // activeMax limits the queued moves per node that Plan.Active lists. A range that is not tiny counts eight times. That

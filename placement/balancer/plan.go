@@ -161,6 +161,7 @@ func (p *Planner) Plan(c *Cluster) *Plan {
 	p.queue.predictRemovals()
 	p.restoreCopysets()
 	p.shed()
+	p.placeLinked()
 	p.balanceCounts()
 	for n := range p.ledger.nodes {
 		a := &p.ledger.nodes[n]
@@ -199,6 +200,7 @@ func (p *Planner) prepareWith(c *Cluster, ranges []Range, limits trend.Limits) {
 	p.c, p.set, p.ranges, p.partial = c, &set, ranges, false
 	p.ledger.open(c.Nodes, p.set, limits)
 	p.ledger.openReservation(c)
+	p.ledger.links = c.effectiveLinks()
 	p.pools.open(&p.ledger, p.set, c.factor())
 	p.survey.forecast, p.survey.byRate = c.forecast, c.Settings.SplitLoad != 0
 	p.survey.scan(p.ranges, c.Now, p.set, &p.ledger, &p.pools)

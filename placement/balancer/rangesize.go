@@ -203,29 +203,66 @@ func (l *ledger) tooLarge(r *Range) bool {
 	return unreceivable || r.liveBytes() > l.set.fullRangeBytes()
 }
 
-// staysSmall reports whether range i and its left neighbor, merged on that neighbor's nodes, would be well below all
-// limits. Within the staging space it leaves room for history, and so for garbage, which inflates stored sizes too.
-func (s *survey) staysSmall(i int32) bool {
-	l, r := &s.ranges[i-1], &s.ranges[i]
-	within := func(bytes, limit uint64) bool { return float64(bytes) <= mergeShare*float64(limit) }
-	if !within(l.liveBytes()+r.liveBytes(), s.set.fullRangeBytes()) || !within(l.Bytes+r.Bytes, s.ledger.historyLimit()) {
-		return false
-	}
-	staging := s.ledger.staging.ofRange(l.Desc, s.set)
-	if staging.node == nil {
-		return true
-	}
-	return within(l.storedLive()+r.storedLive(), staging.bytes/historyRoom) && within(l.Stored()+r.Stored(), staging.bytes)
+// rangeSize has the sizes that limits apply to, summed over some ranges.
+type rangeSize struct{ bytes, live, stored, storedLive uint64 }
+
+func (z *rangeSize) add(r *Range) {
+	z.bytes += r.Bytes
+	z.live += r.liveBytes()
+	z.stored += r.Stored()
+	z.storedLive += r.storedLive()
 }
 
-// describeSize returns the lines of Explain about a range's size.
-func (p *Planner) describeSize(r *Range) []string {
+// sizeLimit has the sizes above which a range is split.
+type sizeLimit struct {
+	// live limits its current data, and bytes all of its versions.
+	live, bytes uint64
+	staging     stagingLimit
+}
+
+// limitOf returns the limit of a range.
+func (l *ledger) limitOf(d *ids.Descriptor) sizeLimit {
+	return sizeLimit{live: l.set.fullRangeBytes(), bytes: l.historyLimit(), staging: l.staging.ofRange(d, l.set)}
+}
+
+// linkedLimit returns the limit of a linked range within some staging space.
+func (l *ledger) linkedLimit(staging stagingLimit) sizeLimit {
+	return sizeLimit{live: l.set.fullRangeBytes(), bytes: l.historyLimit(), staging: staging}
+}
+
+// linkedLimitOn returns the limit that a node sets to a linked range.
+func (l *ledger) linkedLimitOn(n *Node) sizeLimit { return l.linkedLimit(l.staging.of[n.ID]) }
+
+// leavesRoom reports whether a merged range would be well below the limit. Within the staging space it leaves room for
+// history, and so for garbage, which inflates stored sizes too.
+func (m sizeLimit) leavesRoom(z rangeSize) bool {
+	within := func(bytes, limit uint64) bool { return float64(bytes) <= mergeShare*float64(limit) }
+	if !within(z.live, m.live) || !within(z.bytes, m.bytes) {
+		return false
+	}
+	if m.staging.node == nil {
+		return true
+	}
+	return within(z.storedLive, m.staging.bytes/historyRoom) && within(z.stored, m.staging.bytes)
+}
+
+// staysSmall reports whether range i and its left neighbor, merged on that neighbor's nodes, would be well below all limits.
+func (s *survey) staysSmall(i int32) bool {
+	var both rangeSize
+	both.add(&s.ranges[i-1])
+	both.add(&s.ranges[i])
+	return s.ledger.limitOf(s.ranges[i-1].Desc).leavesRoom(both)
+}
+
+// describeSize returns the lines of Explain about the size of range i.
+func (p *Planner) describeSize(i int32) []string {
+	r := &p.ranges[i]
 	if !ids.UserSpace.Covers(r.Desc.Span) || r.Desc.ID == ids.PlacementRange {
 		return nil
 	}
 	limit := p.c.rangeLimitWithin(p.ledger.staging.ofRange(r.Desc, p.ledger.set))
 	line := fmt.Sprintf("it is split above %s of current data (%s)", humanize.Bytes(limit.Split), limit.Why)
-	if limit.Split > p.set.SplitBytes {
+	if limit.Split > p.set.SplitBytes && p.survey.marks[i]&linked == 0 {
 		line += fmt.Sprintf(", or above %s if a smaller piece has to move", humanize.Bytes(p.set.SplitBytes))
 	}
 	return []string{line}

@@ -125,7 +125,7 @@ func (s *survey) recuttable(i int32) bool {
 	switch {
 	case s.isPlacement(i) || !ids.UserSpace.Covers(r.Desc.Span):
 		return false
-	case r.Pinned || r.Scattered || !s.pools[i].hasChoice():
+	case r.Pinned || r.Scattered || !s.pools[i].hasChoice() || s.marks[i]&linked != 0:
 		return false
 	}
 	return !r.Unmeasured && !s.exceedsSmall(r)

@@ -78,9 +78,10 @@ func (b *balance) run(wait string) {
 	}
 }
 
-// bytesLevel returns the bytes of a node, relative to its quota of replicas.
+// bytesLevel returns the bytes of a node, relative to its quota of replicas. Both leave out linked ranges.
 func (l *ledger) bytesLevel(n int32) float64 {
-	return l.weight(n) * l.nodes[n].held[byBytes] / l.mean[byBytes]
+	a := &l.nodes[n]
+	return l.weight(n) * (a.held[byBytes] - a.linkedBytes) / l.mean[byBytes]
 }
 
 // weight scales a node's holdings by its quota, so that nodes with different disks are comparable.

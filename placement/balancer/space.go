@@ -124,12 +124,13 @@ func (p *Planner) whyStays(i, n int32) string {
 func (p *Planner) replacement(i int32, nodes []int32, n int32, force bool) spot {
 	others := slices.DeleteFunc(slices.Clone(nodes), func(m int32) bool { return m == n })
 	o := p.survey.pools[i]
-	return o.findBy(p.ledger.known, others, func(m int32) float64 {
+	best := o.findBy(p.ledger.known, others, func(m int32) float64 {
 		if !p.survey.fits(i, m) || o.bars(m) && !force || p.survey.excludes(i, m) {
 			return keyNone
 		}
 		return o.places.keyOf(m)
 	})
+	return p.survey.keepingWhole(i, others, best)
 }
 
 // moveOff queues a move of range i that replaces only node n, and reports whether there is one. If force is set,

@@ -2,8 +2,10 @@ package balancer
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/observe/cost"
+	"github.com/pontoon-kv/pontoon/internal/observe/crossing"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -25,35 +27,46 @@ func (p *Planner) split() {
 			p.draft.plan.Unlisted++
 		case p.survey.marks[i]&(hasStep|busy|leaderless) != 0 || r.Desc.ID == ids.PlacementRange:
 		case p.ledger.tooLarge(r):
-			p.splitAtProposal(i, "the range is too large")
+			p.splitAt(i, p.ledger.cheapestKey(r), "the range is too large")
 		case r.Leases > SplitLeases(p.set.SplitLoad):
-			p.splitAtProposal(i, "the range has too many leases")
+			p.splitAt(i, r.SplitKey, "the range has too many leases")
 		case r.LeasedBytes > LeasedBytesMax && r.SplitKey != nil:
-			p.splitAtProposal(i, "the range has too many leased keys")
+			p.splitAt(i, r.SplitKey, "the range has too many leased keys")
 		case load > p.set.SplitLoad && r.HotKey:
 			p.draft.refuse(i, -1, cost.SingleKey)
-		case load > p.set.SplitLoad && p.splitsByRate(i):
-			p.splitAtProposal(i, "the range is overloaded")
+		case load > p.set.SplitLoad && p.survey.splitsByRate(i):
+			p.splitAt(i, r.SplitKey, "the range is overloaded")
 		}
 	}
 }
 
 // splitsByRate reports whether the request rate decides if range i is split. Otherwise saturation does, and the proposed
 // key is only the middle of a large range.
-func (p *Planner) splitsByRate(i int32) bool {
-	return !p.set.OnDemand || p.survey.byRate || p.ledger.nodes[p.survey.leaders[i]].CPUs == 0
+func (s *survey) splitsByRate(i int32) bool {
+	return !s.set.OnDemand || s.byRate || s.ledger.nodes[s.leaders[i]].CPUs == 0
 }
 
-// splitAtProposal plans to split range i at the key that its leader proposes.
-func (p *Planner) splitAtProposal(i int32, reason string) {
+// cheapestKey returns the key near the middle of a range that the fewest writes cross. If that is unknown, it returns the
+// key that the leader proposes, which may be nil.
+func (l *ledger) cheapestKey(r *Range) []byte {
+	key := l.links.Cheapest[r.Desc.ID].Key
+	offered := func(c crossing.Cut) bool { return bytes.Equal(c.Key, key) }
+	if slices.ContainsFunc(r.Cuts, offered) {
+		return key
+	}
+	return r.SplitKey
+}
+
+// splitAt plans to split range i at a key that its leader has proposed.
+func (p *Planner) splitAt(i int32, key []byte, reason string) {
 	switch r := &p.ranges[i]; {
-	case r.SplitKey == nil:
+	case key == nil:
 		p.draft.refuse(i, -1, reason+", but its leader found no split key")
-	case !r.Desc.Span.Contains(r.SplitKey) || bytes.Equal(r.SplitKey, r.Desc.Span.Start):
+	case !r.Desc.Span.Contains(key) || bytes.Equal(key, r.Desc.Span.Start):
 		p.draft.refuse(i, -1, "the proposed split key is stale and outside the range")
 	case p.survey.copying(i):
 		p.draft.refuse(i, -1, "the split is waiting for a new replica to catch up")
 	default:
-		p.draft.step(i, Step{Kind: Split, Key: r.SplitKey, Reason: reason})
+		p.draft.step(i, Step{Kind: Split, Key: key, Reason: reason})
 	}
 }

@@ -46,6 +46,7 @@ type survey struct {
 	straddling    []int32 // ranges with the boundary of a rule inside
 	scattered     []int32 // ranges whose replicas could be spread better, or be on eligible nodes
 	small         []int32 // the right-hand range of each pair that should be merged
+	linked        []linkedSpan
 	// halves has the reason for each range that should be halved.
 	halves map[int32]string
 }
@@ -72,13 +73,14 @@ const (
 	fresh                          // it changed within Settings.MoveAgainAfter
 	merging                        // it will be merged, with its left or right neighbour
 	sequencer                      // it is the placement group, which is never balanced
-	unplaced                       // in no copyset: it is pinned, follows a merge, or straddles a rule boundary
+	unplaced                       // in no copyset: it is pinned or linked, follows a merge, or straddles a rule boundary
 	exchanged                      // this plan has queued a move for its size or load
 	straddles                      // the boundary of a rule lies inside it
 	cramped                        // its decommission waits for disk space
 	anchored                       // it is dominant, or large and pinned: it counts in its copyset, but is not moved for balance
 	keptSmall                      // it is not merged, because a larger range would be halved
 	strict                         // its rule has no fallback to barred nodes
+	linked                         // its keys are linked, and kept together: see linked.go
 )
 
 // scan makes one pass over all ranges.
@@ -110,6 +112,8 @@ func (s *survey) scan(ranges []Range, now time.Duration, set *Settings, l *ledge
 	}
 	l.setMeans()
 	s.markCramped()
+	s.linked = s.linked[:0]
+	s.scanLinks()
 	for i := range s.ranges {
 		s.scanSize(int32(i))
 		if l.dominant(&ranges[i]) && s.marks[i]&misreplicated == 0 {

@@ -20,6 +20,7 @@ func build(s *Scenario) *simulation {
 		workload: workload{rng: rand.New(rand.NewPCG(s.Seed, 1))}, start: epoch, recordedAt: epoch,
 	}
 	sim.cluster = balancer.Cluster{Now: epoch, Settings: s.Settings.forBalancer()}
+	sim.links = newLinkSampler(s)
 	before := heapBytes()
 	if s.live != nil {
 		sim.adopt(s.live)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/observe/cost"
+	"github.com/pontoon-kv/pontoon/internal/observe/crossing"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -29,6 +30,9 @@ type directory struct {
 	extra  rates
 	// fill is the share of its data that exists. It is below 1 only in a queue.
 	fill float64
+	// linked is the share of its writes that have a second key, anywhere in partners.
+	linked   float64
+	partners ids.Span
 }
 
 // segment is the part of a directory that one range holds. Its data and load are uniform over its keys.
@@ -73,6 +77,9 @@ type shard struct {
 	reportedCost float64
 	// samplingSince is when plans began to ask for a division, or 0.
 	samplingSince time.Duration
+	// cuts were found when the shard had cutBytes.
+	cuts     []crossing.Cut
+	cutBytes float64
 }
 
 func (h *shard) sum() {

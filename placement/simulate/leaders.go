@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/balancer/link"
 	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -24,6 +25,7 @@ func (s *simulation) takeOver(leader ids.NodeID) {
 	if c.Trends != nil { // only the limits are stored
 		c.Trends = trend.Resume(trend.ParseLimits(c.Trends.Limits.Encode()))
 	}
+	s.links.finder = link.NewFinder(link.Parse(c.Links.Links.Encode()))
 	s.setHotSince(nil)
 	for i := range c.Ranges {
 		r := &c.Ranges[i]

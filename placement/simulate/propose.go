@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/observe/cost"
+	"github.com/pontoon-kv/pontoon/internal/observe/crossing"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -29,7 +30,7 @@ func (s *simulation) proposeSplit(r *balancer.Range, splitBytes float64) []byte 
 	return h.quantile(0.5, (*segment).bytes)
 }
 
-// proposeDivisions answers a plan's requests for divisions. No request of the model crosses a key.
+// proposeDivisions answers a plan's requests for divisions.
 func (s *simulation) proposeDivisions(plan *balancer.Plan) {
 	for i := range s.cluster.Ranges {
 		r := &s.cluster.Ranges[i]
@@ -54,6 +55,9 @@ func (h *shard) division(pieces int) *cost.Division {
 			return &cost.Division{Obstacle: cost.Unsampled}
 		}
 		keys = append(keys, key)
+	}
+	if h.crossingCost(keys) > crossing.Max*h.cost {
+		return &cost.Division{Obstacle: cost.Crossed}
 	}
 	return &cost.Division{Keys: slices.CompactFunc(keys, bytes.Equal)}
 }

@@ -39,6 +39,7 @@ type simulation struct {
 
 	shards   []*shard // by range ID
 	workload workload
+	links    linkSampler
 	// offered is the cost of all requests at the last measurement, and unserved the part that was not served.
 	offered, unserved float64
 	// writes is the rate of all writes at that measurement.
@@ -189,6 +190,7 @@ func (s *simulation) plan() *balancer.Plan {
 	}
 	s.drift()
 	s.measure()
+	s.reviewLinks()
 	s.chooseLeaders()
 	began := cpu.Time()
 	plan := s.planner.Plan(&s.cluster)

@@ -19,6 +19,8 @@ type dataset struct {
 	Reads       Between `json:"reads"`
 	// ValueSize is the size of one version. It adds to the cost of requests, and to history.
 	ValueSize Amount `json:"valueSize"`
+	// Linked is the share of the writes that are Txns of two random keys of the prefix.
+	Linked Amount `json:"linked"`
 	// Retention makes the prefix a queue: writes go to rising keys, which are deleted after this time.
 	Retention Duration `json:"retention"`
 }
@@ -103,6 +105,8 @@ func (d *dataset) check() error {
 	switch {
 	case d.Directories < 0 || d.ValueSize < 0:
 		return errors.New("invalid directories or valueSize: expected a positive number")
+	case d.Linked < 0 || d.Linked > 1 || d.Linked > 0 && d.Retention > 0:
+		return errors.New("invalid linked: expected 0% to 100%, and no retention")
 	case d.Retention < 0 || d.Retention > lengthMax:
 		return fmt.Errorf("invalid retention: expected 0 to %v", lengthMax)
 	case d.Retention > 0 && (d.Directories != 0 || d.Size != Between{}):

@@ -49,6 +49,8 @@ func (w *workload) addData(d *dataset, length time.Duration) []segment {
 		span := ids.Span{Start: keyAt(all, float64(i)/float64(count)), End: keyAt(all, float64(i+1)/float64(count))}
 		g := &segments[i]
 		*g = newDirectory(span, d.Size.pick(w.rng), float64(d.ValueSize), rates{d.Writes.pick(w.rng), d.Reads.pick(w.rng)})
+		g.dir.linked = float64(d.Linked)
+		g.dir.partners = all
 		if q.retention == 0 {
 			w.dirs = append(w.dirs, g.dir)
 			continue

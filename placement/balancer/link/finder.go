@@ -28,6 +28,8 @@ type Range struct {
 	// Cuts are in key order. Only large ranges have them. Middle is the cut that the leader prefers.
 	Cuts   []crossing.Cut
 	Middle []byte
+	// Small is set if the range is too small to be halved.
+	Small bool
 	// Unknown is set while the size or the cuts of the range have yet to be reported.
 	Unknown bool
 	// Fixed is set if an operator or a rule needs the boundary at its start. No link extends across that.

@@ -40,9 +40,13 @@ const (
 // Link is the finding that a span is linked. The span consists of whole ranges.
 type Link struct {
 	Span ids.Span `json:"span"`
-	// Since is when the span was found to be linked, and SampledAt when samples last added to the evidence.
+	// Since is when the span was found to be linked, or when new samples last contradicted that. SampledAt is when samples
+	// last added to the evidence.
 	Since     time.Time `json:"since"`
 	SampledAt time.Time `json:"sampledAt"`
+	// HeldUntil is the time before which no number of other writes ends the link. Samples that confirm it hold it for as
+	// long as it has lasted, up to a day.
+	HeldUntil time.Time `json:"heldUntil"`
 	// Writes is the evidence: the span's writes, each of which counts less as it ages. Crossing is the part of them that
 	// crossed the cheapest boundary.
 	Writes   float64 `json:"writes"`
@@ -64,6 +68,16 @@ func (l *Link) addEvidence(now time.Time, writes, crossed float64) {
 	l.Writes = kept*l.Writes + writes
 	l.Crossing = kept*l.Crossing + crossed
 	l.SampledAt = now
+
+	switch confirmed := now.Add(min(now.Sub(l.Since), memory)); {
+	case crossed < endsBelow*writes:
+		l.Since = now
+	case crossed > crossing.Max*writes && confirmed.After(l.HeldUntil):
+		l.HeldUntil = confirmed
+	}
+	if now.Before(l.HeldUntil) {
+		l.Writes = min(l.Writes, l.Crossing/crossing.Max)
+	}
 }
 
 func (l *Link) ended(now time.Time) bool {

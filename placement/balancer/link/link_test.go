@@ -164,8 +164,11 @@ func TestLinkEnds(t *testing.T) {
 	restart := func(s *store) { s.finder = NewFinder(Parse(s.found.Links.Encode())) }
 
 	s := linked()
-	s.run(puts, 10_000, time.Hour, 10)
+	s.run(puts, 250_000, time.Hour, 10)
 	s.want(t, "after a bulk load", 0, keyCount)
+	if since := s.found.Links[0].Since; s.now.Sub(since) > time.Hour {
+		t.Errorf("the span counts as linked since %v ago, although its writes are puts", s.now.Sub(since))
+	}
 	restart(s)
 	s.run(puts, 1, 3*day, 24)
 	s.want(t, "after a weekend with heartbeats, under a new leader", 0, keyCount)
@@ -185,6 +188,13 @@ func TestLinkEnds(t *testing.T) {
 	s.want(t, "during a burst of Txns", 0, keyCount)
 	s.run(puts, 1000, 10*time.Minute, 20)
 	s.want(t, "soon after it")
+
+	s = linked()
+	s.ranges[0].Small = true
+	s.run(pairsIn(0, keyCount), 1000, time.Hour, 1)
+	s.want(t, "after most keys are deleted", 0, keyCount)
+	s.run(puts, 0, 2*day, 1)
+	s.want(t, "after their writes have ended too")
 }
 
 func TestLinkFollowsRanges(t *testing.T) {

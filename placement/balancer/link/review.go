@@ -40,6 +40,9 @@ func (r *review) appendContinued(links Links, old Link) Links {
 			l.addEvidence(r.now, v.newWrites, v.newCrossing)
 			l.counted = r.newest
 		}
+		if r.abandoned(part) {
+			continue
+		}
 		switch last := len(links) - 1; {
 		case last >= 0 && links[last].Span.Overlaps(l.Span): // an operator has merged ranges of both
 			links[last].Span = ids.Hull(links[last].Span, l.Span)
@@ -48,6 +51,13 @@ func (r *review) appendContinued(links Links, old Link) Links {
 		}
 	}
 	return links
+}
+
+// abandoned reports whether a link has become one small range without writes, like that of a deleted tenant. It would only
+// keep that range from merging with its neighbors.
+func (r *review) abandoned(ranges run) bool {
+	first := &r.ranges[ranges.from]
+	return ranges.to-ranges.from == 1 && first.Small && !first.Unknown && r.writes[ranges.from] == 0
 }
 
 func storable(links Links, l Link) bool {
