@@ -22,7 +22,7 @@ var swarmEpisodes = map[string]func(*swarmRun){
 	"slow-disk": (*swarmRun).slowDisk, "crashes": (*swarmRun).crashes, "on-demand": (*swarmRun).growOnDemand, "small-node": (*swarmRun).relieveSmallNode,
 	"range-outages": (*swarmRun).rangeOutages, "comparisons": (*swarmRun).overtakeComparisons,
 	"latent-corruption": (*swarmRun).corruptLatently, "tight-ranges": (*swarmRun).squeezeRanges, "calm": (*swarmRun).calm,
-	"busy-sequencer": (*swarmRun).chaseSequencer, "recut": (*swarmRun).interruptRecut,
+	"busy-sequencer": (*swarmRun).chaseSequencer, "recut": (*swarmRun).interruptRecut, "linked": (*swarmRun).gatherLinked,
 }
 
 // calm injects no faults. It gives a history to a run that is about its last steps.

@@ -24,6 +24,7 @@ var soloEpisodes = map[string]func(*swarm){
 	"on-demand":    prepareOnDemand,
 	"small-node":   prepareSmallNode,
 	"recut":        prepareRecut,
+	"linked":       prepareLinked,
 	"tight-ranges": prepareTightRanges,
 
 	"busy-sequencer":    prepareBusySequencer,

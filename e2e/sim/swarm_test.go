@@ -37,6 +37,7 @@ var forFlag = flag.Duration("sim.for", 0, "run fresh seeds of TestSwarm for this
 //longtest:search -sim.seeds=4 -sim.mode=small-node
 //longtest:search -sim.seeds=4 -sim.mode=busy-sequencer
 //longtest:search -sim.seeds=4 -sim.mode=recut
+//longtest:search -sim.seeds=4 -sim.mode=linked
 //longtest:search -sim.seeds=4 -sim.mode=tight-ranges
 //longtest:search -sim.seeds=4 -sim.mode=tiny-budgets
 //longtest:search -sim.seeds=4 -sim.mode=head-compaction
@@ -241,6 +242,9 @@ func (s *swarm) configure(i int, cfg *node.Config) {
 		if cfg.Balance.MergeAfter = 5 * time.Second; !s.splitsOnDemand() {
 			cfg.Balance.SplitBytes, cfg.Balance.SplitLoad = 128, 10
 		}
+	}
+	if s.on["linked"] {
+		cfg.Balance.MergeAfter = linkedMergeAfter
 	}
 	if s.on["repair"] {
 		cfg.Balance.RepairAfter = 3 * time.Second // a node is replaced, and comes back after all
