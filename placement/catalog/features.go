@@ -44,6 +44,7 @@ const (
 	FeatureClosedTenants   = "closed-tenants"
 	FeatureTenantIdentity  = "tenant-identity"
 	FeatureForwardedReads  = "forwarded-reads"
+	FeatureLinkedKeys      = "linked-keys"
 )
 
 type feature struct {
@@ -78,6 +79,8 @@ var gated = []feature{
 	{FeatureTenantIdentity, "standbys that notice the deletion of their tenant without the root role"},
 	// A leader of 0.9.0 would take locks for such a transaction.
 	{FeatureForwardedReads, "forwarding read-only transactions to their range's leader"},
+	// A placement leader of 0.9.0 would split such a range again, and its nodes send no samples.
+	{FeatureLinkedKeys, "keeping keys that Txns link in one range"},
 }
 
 // features has all features of this release.
