@@ -29,6 +29,8 @@ type linkedSpan struct {
 	whole    rangeSize
 	// apart is why they are not kept together, or "".
 	apart string
+	// nearlyTogether is set if they are apart only for a past obstacle, and for at most another MergeAfter.
+	nearlyTogether bool
 	// home has the sorted nodes on which several ranges that are together should merge.
 	home []int32
 }
@@ -81,6 +83,7 @@ func (s *survey) whyApart(k *linkedSpan) string {
 	case t != nil && why != "":
 		t.ApartUntil = max(t.ApartUntil, s.now+s.set.MergeAfter)
 	case t != nil && s.now < t.ApartUntil:
+		k.nearlyTogether = t.ApartUntil-s.now <= s.set.MergeAfter
 		return "something has kept them apart lately, which counts for another " + humanize.Duration(t.ApartUntil-s.now)
 	}
 	return why

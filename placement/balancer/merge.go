@@ -43,6 +43,10 @@ func (p *Planner) mergeInPlace() {
 	}
 	const changing = hasStep | busy | leaderless | learning | misreplicated
 	s := &p.survey
+	// The nodes' shares are about to leave out that link, and may then need the boundaries of other ranges.
+	if slices.ContainsFunc(s.linked, func(k linkedSpan) bool { return k.nearlyTogether }) {
+		return
+	}
 	merged := map[*pool]*pool{} // the weights of each pool after the merges so far
 	for i := int32(1); int(i) < len(p.ranges) && !p.draft.full(); i++ {
 		if _, small := slices.BinarySearch(s.small, i); small { // merge has dealt with this pair
@@ -210,6 +214,8 @@ func (s *survey) mergeable(i int32) bool {
 		return false
 	case (s.marks[i-1]|s.marks[i])&(straddles|linked) != 0:
 		return false
+	case s.linkOf(i-1) != s.linkOf(i):
+		return false // unrelated keys would dilute the link until it ends, and a later split would find it again
 	}
 	return !s.set.Rules.IsBoundary(r.Desc.Span.Start)
 }

@@ -200,6 +200,13 @@ func TestLoopRandomLinks(t *testing.T) {
 	})
 }
 
+// In these histories, a link has absorbed its neighbor and ended, and a link that came together has undone a merge.
+func TestLoopLinksComeToRest(t *testing.T) {
+	longtest.Skip(t) // shorter histories draw other disturbances
+	testRandomLinks(t, 9, rand.New(rand.NewPCG(9, 1)))
+	testRandomLinks(t, 1, rand.New(rand.NewPCG(1, 7)))
+}
+
 func sameSpans(a, b link.Links) bool {
 	return slices.EqualFunc(a, b, func(x, y link.Link) bool { return x.Span.Covers(y.Span) && y.Span.Covers(x.Span) })
 }
