@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
-	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -23,8 +22,8 @@ import (
 // The names of the settings, each followed by the location of an archive. A setting without a value counts as
 // none.
 const (
-	schedulePrefix = setting.SchedulePrefix
-	stoppedPrefix  = setting.StoppedSchedulePrefix
+	schedulePrefix = "backup/schedule/"
+	stoppedPrefix  = "backup/stopped/"
 	requestPrefix  = "backup/request/"
 	statusPrefix   = "backup/status/"
 )
