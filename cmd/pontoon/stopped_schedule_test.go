@@ -71,7 +71,7 @@ func TestRestoreStopsSchedules(t *testing.T) {
 func TestRestoredScheduleStaysEncrypted(t *testing.T) {
 	longtest.Skip(t)
 	t.Parallel()
-	identity, err := age.GenerateX25519Identity()
+	identity, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}
