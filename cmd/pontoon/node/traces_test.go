@@ -78,7 +78,7 @@ func tracedCalls(t *testing.T, transport string) (lines []string) {
 			line += fmt.Sprint(" ", s.Status.GetCode())
 		}
 		for _, a := range s.Attributes {
-			if strings.HasSuffix(a.Key, ".port") || !known && a.Key == "rpc.response.status_code" {
+			if strings.HasSuffix(a.Key, ".port") || !known && a.Key == "rpc.status_code" {
 				a.Value = nil
 			}
 			line += fmt.Sprint(" ", a.Key, "=", a.Value.GetStringValue(), a.Value.GetIntValue())
