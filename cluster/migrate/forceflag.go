@@ -1,8 +1,6 @@
 package migrate
 
 import (
-	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -22,10 +20,10 @@ const forcedMarker = "started-with-force-new-cluster"
 func (d *DataDir) recordForceFlag() error {
 	marker := filepath.Join(d.DataDir, forcedMarker)
 	if !d.ForceNewCluster {
-		if err := os.Remove(marker); !errors.Is(err, fs.ErrNotExist) {
-			return err
+		if !exists(vfs.Default, marker) {
+			return nil
 		}
-		return nil
+		return os.Remove(marker)
 	}
 	if err := storage.MakeDir(vfs.Default, d.DataDir); err != nil {
 		return err
