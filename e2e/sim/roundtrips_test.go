@@ -173,8 +173,8 @@ func (c *Cluster) keepBusy(clients int) (stop func()) {
 	return func() { cancel(); wg.Wait() }
 }
 
-// tripSamples is the number of requests whose median counts.
-const tripSamples = 5
+// tripSamples is the number of requests whose median counts. On a busy cluster, single ones differ by several round trips.
+const tripSamples = 9
 
 // countTrips returns the round trips through node i for each row of roundTripLimits.
 func (c *Cluster) countTrips(i int) (counts []float64) {
