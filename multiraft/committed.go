@@ -49,7 +49,9 @@ func (g *Group) hearCommitted(at storage.EntryID) {
 
 // mayCommit reports whether the log has a committed entry beyond the commit index.
 func (g *Group) mayCommit(at storage.EntryID) bool {
-	if g.appender.installing || g.reloading || at.Index <= g.status.Commit || at.Index > g.status.Last {
+	replacingLog := g.appender.installing || g.reloading
+	inUncommittedTail := g.status.Commit < at.Index && at.Index <= g.status.Last
+	if replacingLog || !inUncommittedTail {
 		return false
 	}
 	term, err := g.log.Term(at.Index)

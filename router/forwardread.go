@@ -19,7 +19,7 @@ import (
 // single keys of one range, it is forwarded to the leader instead, which takes one. The leader makes its claim after
 // the call has arrived, so the read stays linearizable.
 
-// remoteRangeOf returns the range whose leader should serve a read-only Txn of some spans, or nil if there is none.
+// remoteRangeOf returns the range whose leader should serve a read-only Txn, or nil if this node should serve it.
 func (c *Client) remoteRangeOf(spans []ids.Span) *Route {
 	r := c.cache.lookup(spans[0].Start)
 	if r == nil || r.local {

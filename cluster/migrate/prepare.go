@@ -174,7 +174,9 @@ func (d *DataDir) hasPeers() (id bootstrap.Identity, members *memberlist.List, o
 	}
 	knowsPeers := len(id.Peers) > 1
 	bootstrappedWithPeers := len(id.Peers) == 0 && len(id.Members) > 1
-	return id, members, others || id.Removed || knowsPeers || bootstrappedWithPeers, nil
+	listsPeers := knowsPeers || bootstrappedWithPeers
+	others = others || listsPeers || id.Removed
+	return id, members, others, nil
 }
 
 // salvageOwn writes a snapshot of the stopped node's data to a file in staging. It has the cluster's writes up to

@@ -30,8 +30,11 @@ func (p *Planner) countLinked(i int32, sign float64) {
 
 // dueToMerge reports whether the ranges of a link should move and merge now.
 func (s *survey) dueToMerge(k *linkedSpan) bool {
+	if k.single() || k.apart != "" {
+		return false
+	}
 	unmeasured := func(r Range) bool { return r.Unmeasured }
-	return !k.single() && k.apart == "" && s.untilMerge(k) == 0 && !slices.ContainsFunc(s.ranges[k.from:k.to], unmeasured)
+	return s.untilMerge(k) == 0 && !slices.ContainsFunc(s.ranges[k.from:k.to], unmeasured)
 }
 
 // gather queues the moves of a link's ranges to its home. It queues none unless all of them can move and merge.
@@ -64,7 +67,10 @@ func (p *Planner) mergeLinked() {
 		for i := k.from + 1; i < k.to && k.apart == "" && !p.draft.full(); i++ {
 			// The boundaries of an import would not wait without the link either.
 			needless := p.ranges[i].Inherited && s.staysSmall(i)
-			if (due || needless) && p.isAtHome(k, i-1) && p.isAtHome(k, i) {
+			if !due && !needless {
+				continue
+			}
+			if p.isAtHome(k, i-1) && p.isAtHome(k, i) {
 				p.planMerge(i, "Txns link the keys of both ranges")
 			}
 		}
@@ -75,7 +81,8 @@ func (p *Planner) mergeLinked() {
 func (p *Planner) isAtHome(k *linkedSpan, i int32) bool {
 	const changing = hasStep | busy | leaderless | learning | misreplicated | keptSmall
 	s := &p.survey
-	settled := s.marks[i]&changing == 0 && p.queue.goals[i] == nil && !s.hasLearner(i) && !p.ranges[i].Unmeasured
+	moving := p.queue.goals[i] != nil || s.hasLearner(i)
+	settled := s.marks[i]&changing == 0 && !moving && !p.ranges[i].Unmeasured
 	return settled && slices.Equal(s.nodesOf(i, nil), k.home)
 }
 
@@ -88,8 +95,12 @@ func (p *Planner) spreadLinked(k *linkedSpan) {
 	s, i := &p.survey, k.from
 	const unsettled = busy | learning | misreplicated | leaderless | fresh
 	r := &p.ranges[i]
-	waits := s.marks[i]&unsettled != 0 || p.queue.goals[i] != nil || r.Pinned || r.Unmeasured
-	if waits || p.set.Paused[Replicas] || p.ledger.away || !s.pools[i].hasChoice() {
+	changing := s.marks[i]&unsettled != 0 || p.queue.goals[i] != nil
+	if changing || r.Pinned || r.Unmeasured {
+		return
+	}
+	balancingPaused := p.set.Paused[Replicas] || p.ledger.away
+	if balancingPaused || !s.pools[i].hasChoice() {
 		return
 	}
 	size := r.settledBytes()

@@ -190,7 +190,8 @@ func (s *survey) homeOf(k *linkedSpan) (home []int32) {
 // must not change as the copies arrive, although they lower the staging space of a node with a quota.
 func (s *survey) mayHold(k *linkedSpan, n int32) bool {
 	a := &s.ledger.nodes[n]
-	if !a.member() || a.short || s.pools[k.from].bars(n) || !s.ledger.linkedLimitOn(a.Node).leavesRoom(k.whole) {
+	eligible := a.member() && !a.short && !s.pools[k.from].bars(n)
+	if !eligible || !s.ledger.linkedLimitOn(a.Node).leavesRoom(k.whole) {
 		return false
 	}
 	var missing uint64
@@ -222,11 +223,15 @@ func (s *survey) keepingWhole(i int32, others []int32, best spot) spot {
 		staging := a.stagingAfter(a.SpaceFor(r))
 		return staging.lower(r.Stored()) == r.Stored() && r.liveBytes() <= s.ledger.linkedLimitOn(a.Node).live
 	}
-	if s.marks[i]&linked == 0 || !best.exists() || s.hasReplica(i, best.node) || holds(best.node) {
+	if s.marks[i]&linked == 0 || !best.exists() {
+		return best
+	}
+	if s.hasReplica(i, best.node) || holds(best.node) {
 		return best
 	}
 	roomy := o.findBy(s.ledger.known, others, func(n int32) float64 {
-		if !holds(n) || !s.fits(i, n) || s.hasReplica(i, n) || s.excludes(i, n) {
+		hasRoom := holds(n) && s.fits(i, n)
+		if !hasRoom || s.hasReplica(i, n) || s.excludes(i, n) {
 			return keyNone
 		}
 		return o.places.keyOf(n)

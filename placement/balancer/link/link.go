@@ -127,7 +127,8 @@ func (ls Links) Supersede(stored Links) bool {
 		fresh := l.SampledAt.Sub(old.SampledAt).Abs() < storeEvery
 		// The evidence of a new link grows fast, and the next leader needs most of it.
 		similar := l.Writes < 4*old.Writes
-		return sameSpan && fresh && similar && l.Divisible == old.Divisible
+		sameFinding := sameSpan && l.Divisible == old.Divisible
+		return sameFinding && fresh && similar
 	})
 }
 

@@ -57,7 +57,9 @@ func (r *review) appendContinued(links Links, old Link) Links {
 // keep that range from merging with its neighbors.
 func (r *review) abandoned(ranges run) bool {
 	first := &r.ranges[ranges.from]
-	return ranges.to-ranges.from == 1 && first.Small && !first.Unknown && r.writes[ranges.from] == 0
+	single := ranges.to-ranges.from == 1
+	knownSmall := first.Small && !first.Unknown
+	return single && knownSmall && r.writes[ranges.from] == 0
 }
 
 func storable(links Links, l Link) bool {
