@@ -39,8 +39,6 @@ func atDefaultFreeMin(capacity uint64) uint64 {
 }
 
 const (
-	// stagingAmple is the staging space that holds any range with its history, so it is not recorded.
-	stagingAmple = 8 << 30
 	// raiseAfter outlasts the daily cycles of history, garbage and backups.
 	raiseAfter = 24 * time.Hour
 	// significant is the ratio of two sizes at which a record is rewritten. It keeps writes to the catalog rare.
@@ -101,7 +99,7 @@ func (r *Recorder) Update(now time.Duration, stored Records, disks map[ids.NodeI
 		if staging > 0 && outdated {
 			record = Staged{Bytes: staging, Capacity: disk.Capacity}
 		}
-		if record.Bytes > 0 && record.Bytes < stagingAmple {
+		if record.Bytes > 0 {
 			records[id] = record
 			tightAt[id] = since
 		}

@@ -61,8 +61,8 @@ func TestRecordIgnoresWavering(t *testing.T) {
 		for range 25 {
 			update(Disk{100 * gib, 100 * gib, 50 * gib})
 		}
-		if len(records) > 0 {
-			t.Errorf("seed %d: a day with plenty of space has left %v", seed, records)
+		if got := update(Disk{}); got != 9*gib {
+			t.Errorf("seed %d: after a day with plenty of space, a node that is down has the record %d", seed, got)
 		}
 		update(Disk{10 * gib, 10 * gib, 10 * gib})
 		if larger := (Disk{32 * gib, 32 * gib, 32 * gib}); update(larger) != larger.Staging() {
