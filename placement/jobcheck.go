@@ -119,7 +119,7 @@ func checkMerge(c *balancer.Cluster, left, right *balancer.Range) (undone string
 		return fmt.Sprintf("the ranges' leased keys take %s together, and a range with more than %s is slow to elect a leader",
 			humanize.Bytes(leased), humanize.Bytes(balancer.LeasedBytesMax)), nil
 	}
-	if limit := c.RangeLimit().Split; left.Bytes+right.Bytes > limit {
+	if limit := c.MergedLimit(left.Desc, right.Desc); left.Bytes+right.Bytes > limit {
 		return fmt.Sprintf("the ranges hold %s together, and the split scheduler splits those with more than %s of current data",
 			humanize.Bytes(left.Bytes+right.Bytes), humanize.Bytes(limit)), nil
 	}

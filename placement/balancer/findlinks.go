@@ -50,5 +50,5 @@ func (c *Cluster) ReviewLinks(f *link.Finder, now time.Time) {
 		c.Links.At = now
 		return
 	}
-	c.Links = f.Review(now, ranges, uint64(mergeShare*float64(set.fullRangeBytes())))
+	c.Links = f.Review(now, ranges, uint64(mergeShare*float64(set.linkedRangeBytes())))
 }

@@ -107,8 +107,9 @@ type ledger struct {
 
 	// rangeLimit is the size above which a range on the tightest node is split.
 	rangeLimit uint64
-	staging    stagingLimits
-	links      link.Findings
+	// linkedStaging also has the nodes that limit only linked ranges.
+	staging, linkedStaging stagingLimits
+	links                  link.Findings
 	// meanWeight is the mean weight of a range.
 	meanWeight float64
 
@@ -132,7 +133,8 @@ type ledger struct {
 func (l *ledger) open(nodes []Node, set *Settings, limits trend.Limits) {
 	l.set, l.known, l.usable, l.absent = set, len(nodes), 0, nil
 	l.nodes, l.index = l.nodes[:0], make(map[ids.NodeID]int32, len(nodes))
-	l.staging = newStagingLimits(nodes, set)
+	l.staging = newStagingLimits(nodes, set, set.fullRangeBytes())
+	l.linkedStaging = newStagingLimits(nodes, set, set.linkedRangeBytes())
 	l.rangeLimit = l.staging.rangeLimit(set)
 	present, down := 0, 0
 	for i := range nodes {

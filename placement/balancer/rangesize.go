@@ -2,6 +2,7 @@ package balancer
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
@@ -14,6 +15,7 @@ import (
 //
 //   - A range is split above a limit, or if it exceeds the staging space of one of its nodes (space.Disk.Staging).
 //     So each of its replicas can receive it again.
+//   - That limit is higher for linked keys (linked.go), if the staging space of all of the range's nodes is known.
 //   - Below that, it is halved only when a smaller piece has to move (halve.go).
 //   - Neighbors on the same nodes merge (merge.go).
 //
@@ -30,6 +32,9 @@ var stagingKiBMin = threshold.New("balancer.stagingKiBMin", 32<<10, 32<<10)
 const (
 	// smallPerLimit is the ratio of that limit to the size of a small range.
 	smallPerLimit = 16
+	// linkedPerLimit is the ratio of the limit for linked ranges to that limit. A copy starts over when it is interrupted, so
+	// it must not take much more than ten minutes.
+	linkedPerLimit = 4
 	// historyRoom is the factor by which history may enlarge a range before that splits it.
 	historyRoom = 2
 	// mergeShare is the share of a limit up to which ranges merge. The gap keeps them from being split again.
@@ -46,7 +51,7 @@ const LeasedBytesMax = 64 << 20
 
 func smallRangeBytes() uint64 { return uint64(rangeKiB.Get()) << 10 / smallPerLimit }
 
-// fullRangeBytes returns the size of current data above which any range is split.
+// fullRangeBytes returns the size of current data above which any range without a link is split.
 func (s *Settings) fullRangeBytes() uint64 {
 	if s.OnDemand {
 		return smallPerLimit * s.SplitBytes
@@ -54,9 +59,14 @@ func (s *Settings) fullRangeBytes() uint64 {
 	return s.SplitBytes
 }
 
+// linkedRangeBytes is fullRangeBytes for linked ranges, which exist only with OnDemand.
+func (s *Settings) linkedRangeBytes() uint64 { return linkedPerLimit * s.fullRangeBytes() }
+
 // stagingLimits has the nodes whose staging space is less than a full range with its history.
 type stagingLimits struct {
 	of map[ids.NodeID]stagingLimit
+	// unknown has the nodes that have never reported theirs.
+	unknown map[ids.NodeID]bool
 	// learners are the learner members among them. Each gets all ranges that their rules allow, so it limits those in advance.
 	learners []stagingLimit
 	tightest stagingLimit
@@ -75,20 +85,25 @@ func (a stagingLimit) tighter(b stagingLimit) stagingLimit {
 	return a
 }
 
-// newStagingLimits finds the limits of all nodes that stay in the cluster, whether or not they are up.
-func newStagingLimits(nodes []Node, set *Settings) stagingLimits {
+// newStagingLimits finds the limits of all nodes that stay in the cluster, whether or not they are up. full is the
+// current data of a full range.
+func newStagingLimits(nodes []Node, set *Settings, full uint64) stagingLimits {
 	if !set.OnDemand {
 		return stagingLimits{}
 	}
-	limits := stagingLimits{of: map[ids.NodeID]stagingLimit{}}
+	limits := stagingLimits{of: map[ids.NodeID]stagingLimit{}, unknown: map[ids.NodeID]bool{}}
 	for i := range nodes {
 		n := &nodes[i]
 		bytes := n.staging()
-		if n.State >= Leaving || bytes == 0 {
+		if n.State >= Leaving {
+			continue
+		}
+		if bytes == 0 {
+			limits.unknown[n.ID] = true
 			continue
 		}
 		limit := stagingLimit{bytes: max(bytes, uint64(stagingKiBMin.Get())<<10), node: n}
-		if limit.bytes >= historyRoom*set.fullRangeBytes() {
+		if limit.bytes >= historyRoom*full {
 			continue
 		}
 		limits.of[n.ID] = limit
@@ -140,12 +155,26 @@ func (a stagingLimit) lower(bytes uint64) uint64 {
 // RangeLimit returns the sizes at which ranges are split and merged on the node with the least staging space.
 func (c *Cluster) RangeLimit() space.RangeLimit {
 	set := c.Settings.withDefaults()
-	return c.rangeLimitWithin(newStagingLimits(c.Nodes, &set).tightest)
+	full := set.fullRangeBytes()
+	return c.rangeLimitWithin(full, newStagingLimits(c.Nodes, &set, full).tightest)
 }
 
-func (c *Cluster) rangeLimitWithin(staging stagingLimit) space.RangeLimit {
+// MergedLimit returns the size of current data above which two neighbors would be split again after a merge.
+func (c *Cluster) MergedLimit(left, right *ids.Descriptor) uint64 {
 	set := c.Settings.withDefaults()
-	full := set.fullRangeBytes()
+	l := ledger{links: c.effectiveLinks()}
+	l.open(c.Nodes, &set, nil)
+	merged := *left
+	merged.Span.End = right.Span.End
+	if l.links.Links.Of(merged.Span) == nil {
+		return c.RangeLimit().Split
+	}
+	limit := l.limitOf(&merged)
+	return limit.staging.lower(limit.live)
+}
+
+func (c *Cluster) rangeLimitWithin(full uint64, staging stagingLimit) space.RangeLimit {
+	set := c.Settings.withDefaults()
 	limit := space.RangeLimit{Split: full, Merge: set.MergeBytes}
 	switch {
 	case set.OnDemand:
@@ -153,6 +182,9 @@ func (c *Cluster) rangeLimitWithin(staging stagingLimit) space.RangeLimit {
 		limit.Merge = uint64(mergeShare * float64(staging.lower(historyRoom*full)/historyRoom))
 		limit.Stored = staging.bytes
 		limit.Why = "automatic"
+		if full > set.fullRangeBytes() {
+			limit.Why += " for linked keys"
+		}
 		if staging.node != nil {
 			limit.Why += fmt.Sprintf(", lowered because %s can receive only %s on disk, with history",
 				staging.node.title(), humanize.Bytes(staging.bytes))
@@ -165,7 +197,7 @@ func (c *Cluster) rangeLimitWithin(staging stagingLimit) space.RangeLimit {
 	return limit
 }
 
-// historyLimit returns the size, including history, above which any range is split.
+// historyLimit returns the size, including history, above which any range without a link is split.
 func (l *ledger) historyLimit() uint64 {
 	return max(historyRoom*l.set.fullRangeBytes(), HistoryFactor*l.set.SplitBytes)
 }
@@ -188,7 +220,8 @@ func (r *Range) storedLive() uint64 {
 
 // tooLarge reports whether a range must be split for its size.
 func (l *ledger) tooLarge(r *Range) bool {
-	if r.Bytes > l.historyLimit() {
+	limit := l.limitOf(r.Desc)
+	if r.Bytes > limit.bytes {
 		return true
 	}
 	if r.SplitKey == nil {
@@ -198,9 +231,8 @@ func (l *ledger) tooLarge(r *Range) bool {
 		// With a fixed size, the key itself says that the current data is too large.
 		return r.Bytes > l.set.SplitBytes
 	}
-	staging := l.staging.ofRange(r.Desc, l.set)
-	unreceivable := staging.node != nil && !r.Unmeasured && r.Stored() > staging.bytes
-	return unreceivable || r.liveBytes() > l.set.fullRangeBytes()
+	unreceivable := limit.staging.node != nil && !r.Unmeasured && r.Stored() > limit.staging.bytes
+	return unreceivable || r.liveBytes() > limit.live
 }
 
 // rangeSize has the sizes that limits apply to, summed over some ranges.
@@ -222,16 +254,31 @@ type sizeLimit struct {
 
 // limitOf returns the limit of a range.
 func (l *ledger) limitOf(d *ids.Descriptor) sizeLimit {
-	return sizeLimit{live: l.set.fullRangeBytes(), bytes: l.historyLimit(), staging: l.staging.ofRange(d, l.set)}
+	unknown := func(rep ids.ReplicaDesc) bool { return l.linkedStaging.unknown[rep.Node] }
+	if l.links.Links.Of(d.Span) == nil || slices.ContainsFunc(d.Replicas, unknown) {
+		return l.usualLimit(l.staging.ofRange(d, l.set))
+	}
+	return l.linkedLimit(l.linkedStaging.ofRange(d, l.set))
+}
+
+// usualLimit returns the limit of a range without a link, within some staging space.
+func (l *ledger) usualLimit(staging stagingLimit) sizeLimit {
+	return sizeLimit{live: l.set.fullRangeBytes(), bytes: l.historyLimit(), staging: staging}
 }
 
 // linkedLimit returns the limit of a linked range within some staging space.
 func (l *ledger) linkedLimit(staging stagingLimit) sizeLimit {
-	return sizeLimit{live: l.set.fullRangeBytes(), bytes: l.historyLimit(), staging: staging}
+	full := l.set.linkedRangeBytes()
+	return sizeLimit{live: full, bytes: historyRoom * full, staging: staging}
 }
 
 // linkedLimitOn returns the limit that a node sets to a linked range.
-func (l *ledger) linkedLimitOn(n *Node) sizeLimit { return l.linkedLimit(l.staging.of[n.ID]) }
+func (l *ledger) linkedLimitOn(n *Node) sizeLimit {
+	if l.linkedStaging.unknown[n.ID] {
+		return l.usualLimit(stagingLimit{})
+	}
+	return l.linkedLimit(l.linkedStaging.of[n.ID])
+}
 
 // leavesRoom reports whether a merged range would be well below the limit. Within the staging space it leaves room for
 // history, and so for garbage, which inflates stored sizes too.
@@ -246,12 +293,14 @@ func (m sizeLimit) leavesRoom(z rangeSize) bool {
 	return within(z.storedLive, m.staging.bytes/historyRoom) && within(z.stored, m.staging.bytes)
 }
 
-// staysSmall reports whether range i and its left neighbor, merged on that neighbor's nodes, would be well below all limits.
+// staysSmall reports whether range i and its left neighbor, merged on that neighbor's nodes, would be well below the usual
+// limits. Only a whole link merges up to the higher ones.
 func (s *survey) staysSmall(i int32) bool {
 	var both rangeSize
 	both.add(&s.ranges[i-1])
 	both.add(&s.ranges[i])
-	return s.ledger.limitOf(s.ranges[i-1].Desc).leavesRoom(both)
+	staging := s.ledger.staging.ofRange(s.ranges[i-1].Desc, s.set)
+	return s.ledger.usualLimit(staging).leavesRoom(both)
 }
 
 // describeSize returns the lines of Explain about the size of range i.
@@ -260,7 +309,8 @@ func (p *Planner) describeSize(i int32) []string {
 	if !ids.UserSpace.Covers(r.Desc.Span) || r.Desc.ID == ids.PlacementRange {
 		return nil
 	}
-	limit := p.c.rangeLimitWithin(p.ledger.staging.ofRange(r.Desc, p.ledger.set))
+	own := p.ledger.limitOf(r.Desc)
+	limit := p.c.rangeLimitWithin(own.live, own.staging)
 	line := fmt.Sprintf("it is split above %s of current data (%s)", humanize.Bytes(limit.Split), limit.Why)
 	if limit.Split > p.set.SplitBytes && p.survey.marks[i]&linked == 0 {
 		line += fmt.Sprintf(", or above %s if a smaller piece has to move", humanize.Bytes(p.set.SplitBytes))

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/placement/balancer/link"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -45,6 +46,36 @@ func TestRangeFitsItsNodesAgain(t *testing.T) {
 	} {
 		c := onDemand(t, test.nodes, "a* b c", 600)
 		test.edit(c)
+		if plan := MakePlan(c); strings.Contains(kinds(plan), "split") != test.splits {
+			t.Errorf("%s: got %q, want a split: %v\n%s", name, script(plan), test.splits, refusals(plan))
+		}
+	}
+}
+
+// TestLinkedRangeFitsItsNodesAgain has one linked range of 12 GiB.
+func TestLinkedRangeFitsItsNodesAgain(t *testing.T) {
+	const gib = 1 << 30
+	for name, test := range map[string]struct {
+		third  Node
+		stored uint64
+		splits bool
+	}{
+		"a large disk":              {Node{CapacityBytes: 1000 * gib, FreeBytes: 900 * gib}, 12 * gib, false},
+		"9 GiB of staging space":    {Node{CapacityBytes: 100 * gib, FreeBytes: 80 * gib}, 12 * gib, true},
+		"that, and compression":     {Node{CapacityBytes: 100 * gib, FreeBytes: 80 * gib}, 6 * gib, false},
+		"a large disk, nearly full": {Node{CapacityBytes: 1000 * gib, FreeBytes: 11 * gib}, 12 * gib, true},
+		"only a large record":       {Node{StagingBytes: 99 * gib}, 12 * gib, false},
+		"only a small record":       {Node{StagingBytes: 9 * gib}, 12 * gib, true},
+		"an unknown disk":           {Node{}, 12 * gib, true},
+	} {
+		c := onDemand(t, "a b c", "a* b c", 12<<10)
+		for i := range c.Nodes {
+			c.Nodes[i].CapacityBytes, c.Nodes[i].FreeBytes = 1000*gib, 900*gib
+		}
+		third := &c.Nodes[2]
+		third.CapacityBytes, third.FreeBytes, third.StagingBytes = test.third.CapacityBytes, test.third.FreeBytes, test.third.StagingBytes
+		c.Ranges[0].StoredBytes = test.stored
+		c.Links.Links = link.Links{{Span: c.Ranges[0].Desc.Span, Writes: 2, Crossing: 1}}
 		if plan := MakePlan(c); strings.Contains(kinds(plan), "split") != test.splits {
 			t.Errorf("%s: got %q, want a split: %v\n%s", name, script(plan), test.splits, refusals(plan))
 		}

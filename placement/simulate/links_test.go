@@ -67,6 +67,7 @@ func wantStill(t *testing.T, s *simulation) {
 func TestLoopLinkedStoreStaysWhole(t *testing.T) {
 	for linked, whole := range map[string]bool{"100%": true, "70%": true, "20%": false} {
 		s := prepareLoop(t, 1, "nodes: [{count: 3}]", list("data", fileSystem("/fs/", "3GiB", linked, 1000, 1000)), "duration: 1m")
+		scaleData(s, func(*segment) float64 { return 7.0 / 3 })
 		s.addNodes(&NodeGroup{Count: 3})
 		a := rest(t, s)
 		if !whole {
@@ -77,8 +78,8 @@ func TestLoopLinkedStoreStaysWhole(t *testing.T) {
 		if a.Splits > 0 || a.CopiedBytes > mib {
 			t.Errorf("%s linked: %d splits, and %.0f bytes copied", linked, a.Splits, a.CopiedBytes)
 		}
-		wantText(t, explainFirst(s), "its keys are linked: ", "% of the writes cross", "next: nothing")
-		wantText(t, strings.Join(balancer.ExplainNode(&s.cluster, 6), "\n"), "linked keys: it holds none of their 3.0 GiB")
+		wantText(t, explainFirst(s), "its keys are linked: ", "% of the writes cross", "split above 16.0 GiB", "next: nothing")
+		wantText(t, strings.Join(balancer.ExplainNode(&s.cluster, 6), "\n"), "linked keys: it holds none of their 7.0 GiB")
 		if refusals := s.plan().Refusals; len(refusals) > 0 {
 			t.Errorf("%s linked: at rest, the plan has the refusals %v", linked, refusals)
 		}
@@ -100,7 +101,7 @@ func splitStore(t *testing.T, seed uint64, nodes, size string, writes, reads flo
 func TestLoopLinkedStoreComesTogether(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		for _, load := range []rates{{100, 100}, {20_000, 20_000}, {300, 6000}} {
-			s := splitStore(t, seed, list("nodes", zoned(6, 4, "256GiB")), "2800MiB", load.writes, load.reads)
+			s := splitStore(t, seed, list("nodes", zoned(6, 4, "256GiB")), "7GiB", load.writes, load.reads)
 			s.observe = func(step balancer.Step) {
 				checkPlacement(t, s, s.find(step.Range), "after "+step.String())
 				if link := s.cluster.Links; step.Scheduler == balancer.MergeRanges && link.At.Sub(link.Links[0].Since) < time.Hour {
@@ -111,10 +112,10 @@ func TestLoopLinkedStoreComesTogether(t *testing.T) {
 				s.advance(s.cluster.Now + 10*time.Second)
 				s.plan()
 			}
-			wantText(t, explainFirst(s), "ranges with 2.7 GiB of linked keys", "the ranges merge on n")
+			wantText(t, explainFirst(s), "ranges with 7.0 GiB of linked keys", "the ranges merge on n")
 			a := rest(t, s)
 			wantRanges(t, s, "at rest", 1)
-			atMost(t, "copies of each byte", a.CopiedBytes/(2800*mib), 1.6)
+			atMost(t, "copies of each byte", a.CopiedBytes/(7*gib), 1.6)
 			wantStill(t, s)
 		}
 	})
@@ -129,6 +130,7 @@ func TestLoopLinkedStoreStaysApart(t *testing.T) {
 	}{
 		{"1TiB", "20GiB", 100, 100, "too large for one range"},
 		{"32GiB", "2800MiB", 100, 100, "the staging space"},
+		{"128GiB", "7GiB", 100, 100, "the staging space"},
 		{"1TiB", "2GiB", 2000, 300_000, "spread load"},
 	} {
 		s := splitStore(t, 1, fmt.Sprintf("nodes: [{count: 6, capacity: %s}]", c.disk), c.size, c.writes, c.reads)
@@ -189,6 +191,45 @@ func TestLoopLinkedTenants(t *testing.T) {
 	}
 	atMost(t, "ranges", float64(len(userRanges(s))), 5)
 	atMost(t, "share that a node lacks", 1-leastShare(s), 0.6)
+}
+
+// TestLoopLinkedLimit: a growing linked range is split at 16 GiB, or at the least staging space of its nodes.
+func TestLoopLinkedLimit(t *testing.T) {
+	third := func(s *simulation) *balancer.Node { return &s.cluster.Nodes[2] }
+	for name, c := range map[string]struct {
+		thirdDisk string
+		change    func(s *simulation)
+		limitGiB  float64
+	}{
+		"large disks":    {"1TiB", func(*simulation) {}, 16},
+		"a smaller disk": {"128GiB", func(*simulation) {}, 11.8},
+		"a disk fills": {"1TiB", func(s *simulation) {
+			s.nodes[third(s).ID].otherBytes = 1<<40 - 14*gib // the range takes its part of the rest
+		}, 6.5},
+		"a node is down": {"128GiB", func(s *simulation) {
+			n := third(s)
+			n.CapacityBytes = 0 // only its record is left
+			n.StagingBytes = 11800 * gib / 1000
+			s.stop([]int{2}, 0)
+		}, 11.8},
+		"a node's disk is unknown": {"1TiB", func(s *simulation) { third(s).CapacityBytes = 0 }, 4},
+	} {
+		nodes := fmt.Sprintf("nodes: [{count: 2}, {count: 1, capacity: %s}]", c.thirdDisk)
+		s := prepareLoop(t, 1, nodes, list("data", fileSystem("/fs/", "1GiB", "100%", 1000, 0)), "duration: 1m")
+		c.change(s)
+		size := 1.0
+		for len(userRanges(s)) == 1 && size < 20 {
+			scaleData(s, func(*segment) float64 { return 1.02 })
+			size *= 1.02
+			s.runFor(t.Context(), s.PlanEvery)
+		}
+		if size < c.limitGiB || size > 1.03*c.limitGiB {
+			t.Errorf("%s: the range was split at %.1f GiB, want %.1f", name, size, c.limitGiB)
+		}
+		rest(t, s)
+		wantStill(t, s)
+		atMost(t, name+": ranges", float64(len(userRanges(s))), 3) // the smaller piece may not be linked by itself
+	}
 }
 
 // TestLoopRandomLinks changes the data and the nodes of clusters with unequal disks, and a linked store beside another.
