@@ -43,6 +43,7 @@ func NewBuilder(span ids.Span) *Builder {
 // builderLocked returns a builder for the buckets [i, j) that keeps their boundaries.
 func (t *Table) builderLocked(i, j int) *Builder {
 	u := NewBuilder(t.spanLocked(i, j))
+	u.size = t.bucketSize
 	for _, b := range t.buckets[i+1 : j] {
 		u.starts = append(u.starts, b.start)
 	}
@@ -151,7 +152,7 @@ func (t *Table) BeginScan() *Scan {
 			i = b.index
 			break
 		}
-		if b.due() && (i < 0 || b.Bytes > t.buckets[i].Bytes) {
+		if t.dueLocked(b) && (i < 0 || b.Bytes > t.buckets[i].Bytes) {
 			i = b.index
 		}
 	}
@@ -160,7 +161,7 @@ func (t *Table) BeginScan() *Scan {
 		return nil
 	}
 	j := i + 1
-	for j < len(t.buckets) && t.buckets[j].due() {
+	for j < len(t.buckets) && t.dueLocked(t.buckets[j]) {
 		j++
 	}
 	t.scan = &Scan{Builder: t.builderLocked(i, j), followed: t.spanLocked(i, j)}
@@ -204,7 +205,7 @@ func (t *Table) EndScan(s *Scan, complete bool) {
 	}
 	t.replaceLocked(old[0].index, last.index+1, s.buckets...)
 	t.coalesceLocked()
-	t.due.Store(slices.ContainsFunc(t.buckets, (*bucket).due))
+	t.due.Store(slices.ContainsFunc(t.buckets, t.dueLocked))
 }
 
 // Audit compares a stored table with all versions of the view that it was loaded from.

@@ -59,7 +59,7 @@ func (t *Table) Histogram(fn func(start []byte, bytes int)) bool {
 		return false
 	}
 	for _, b := range t.buckets {
-		if b.due() && b.Bytes > 2*total.Bytes/histogramParts {
+		if t.dueLocked(b) && b.Bytes > 2*total.Bytes/histogramParts {
 			return false
 		}
 	}

@@ -20,9 +20,13 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// bucketBytes is the size of a new bucket. A count reads at most the two buckets at the ends of its span, and a
+// bucketBytes is the least size of a new bucket. A count reads at most the two buckets at the ends of its span, and a
 // bucket takes about 200 bytes of memory.
 var bucketBytes = threshold.New("rangestats.bucketBytes", 1<<20, 256)
+
+// bucketsWanted is the number of buckets from which they grow with the table. Each division of a bucket rewrites the whole
+// table, so with a fixed size, the cost of filling a range would grow with the square of its size.
+const bucketsWanted = 4096
 
 // Sum is the content of a span.
 type Sum struct {
@@ -63,9 +67,9 @@ type bucket struct {
 	past  []pastCount
 }
 
-// due reports whether the bucket needs a scan. One with a single large key cannot be divided, so it must double first.
-func (b *bucket) due() bool {
-	return b.flags&(unknown|outdated) != 0 || b.Bytes > 2*max(int64(bucketBytes.Get()), b.scanned)
+// dueLocked reports whether a bucket needs a scan. One with a single large key cannot be divided, so it must double first.
+func (t *Table) dueLocked(b *bucket) bool {
+	return b.flags&(unknown|outdated) != 0 || b.Bytes > 2*max(t.bucketSize, b.scanned)
 }
 
 // clone returns a bucket with the same stored fields, and without history.
@@ -119,8 +123,10 @@ type Table struct {
 	mu      sync.Mutex // guards all other fields
 	span    ids.Span
 	buckets []*bucket // they tile span
-	written int64     // bytes added since the table was made
-	scan    *Scan     // in progress, or nil
+	// bucketSize is the size of a new bucket. It is updated whenever buckets are replaced.
+	bucketSize int64
+	written    int64 // bytes added since the table was made
+	scan       *Scan // in progress, or nil
 	history
 	journal
 	collections
@@ -139,16 +145,26 @@ func newTable(span ids.Span, buckets []*bucket) *Table {
 
 // replaceLocked replaces the buckets [i, j) with new ones, and abandons a scan in progress.
 func (t *Table) replaceLocked(i, j int, with ...*bucket) {
+	t.buckets = slices.Replace(t.buckets, i, j, with...)
+	t.rearrangedLocked()
 	for _, b := range with {
-		if b.since = b.changed; b.due() {
+		b.since = b.changed
+		if t.dueLocked(b) {
 			t.due.Store(true)
 		}
 	}
-	t.buckets = slices.Replace(t.buckets, i, j, with...)
-	for ; i < len(t.buckets); i++ {
-		t.buckets[i].index = i
+}
+
+// rearrangedLocked follows every change of the list of buckets.
+func (t *Table) rearrangedLocked() {
+	var total int64
+	for i, b := range t.buckets {
+		b.index = i
+		total += b.Bytes
 	}
-	t.scan, t.room = nil, 0
+	t.bucketSize = max(int64(bucketBytes.Get()), total/bucketsWanted)
+	t.scan = nil
+	t.room = 0
 }
 
 // spanLocked returns the span of the buckets [i, j).
@@ -195,7 +211,7 @@ func (t *Table) touchLocked(b *bucket) {
 	if !b.dirty {
 		b.dirty, t.dirty = true, append(t.dirty, b)
 	}
-	if b.due() {
+	if t.dueLocked(b) {
 		t.due.Store(true)
 	}
 }
@@ -265,14 +281,26 @@ func cloneAll(buckets []*bucket) []*bucket {
 
 // coalesceLocked joins small neighbors, so that the number of buckets follows the size of the data.
 func (t *Table) coalesceLocked() {
-	for i := len(t.buckets) - 1; i > 0 && t.scan == nil; i-- {
+	if t.scan != nil {
+		return
+	}
+	joined := false
+	for i := len(t.buckets) - 1; i > 0; i-- {
 		left, right := t.buckets[i-1], t.buckets[i]
-		if right.edge || left.due() || right.due() || left.Bytes+right.Bytes > int64(bucketBytes.Get())/2 {
+		if right.edge || t.dueLocked(left) || t.dueLocked(right) || left.Bytes+right.Bytes > t.bucketSize/2 {
 			continue
 		}
 		both := left.clone()
 		both.add(right.Sum)
-		both.flags, both.changed = left.flags|right.flags, max(left.changed, right.changed)
-		t.replaceLocked(i-1, i+1, both)
+		both.flags = left.flags | right.flags
+		both.changed = max(left.changed, right.changed)
+		both.since = both.changed
+		t.buckets[i-1] = both
+		t.buckets[i] = nil
+		joined = true
+	}
+	if joined {
+		t.buckets = slices.DeleteFunc(t.buckets, func(b *bucket) bool { return b == nil })
+		t.rearrangedLocked()
 	}
 }

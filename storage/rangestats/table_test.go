@@ -38,6 +38,34 @@ func TestSaveCost(t *testing.T) {
 	}
 }
 
+// checkpointBytes appends some MiB to a table, and returns the size of the records that this writes.
+func checkpointBytes(buckets, mib int) (written int) {
+	table := fullTable(buckets)
+	table.Save(nil, false, func(uint64, []byte) {})
+	for last := buckets; last < buckets+mib; last++ {
+		table.Add(key(last), Write{Revision: 3, Keys: 1, Bytes: 1 << 20})
+		if s := table.BeginScan(); s != nil {
+			for i := buckets - 2; i <= last; i++ {
+				if s.Span().Contains(key(i)) {
+					s.Add(key(i), 3, 1<<20, false)
+				}
+			}
+			table.EndScan(s, true)
+		}
+		table.Save(nil, false, func(_ uint64, record []byte) { written += len(record) })
+	}
+	return written
+}
+
+// TestGrowthCost: growth costs a table of 32 GiB no more than one of 4 GiB.
+func TestGrowthCost(t *testing.T) {
+	small, large := checkpointBytes(4<<10, 200), checkpointBytes(32<<10, 200)
+	t.Logf("200 MiB of growth write %d bytes at 4 GiB, and %d at 32 GiB", small, large)
+	if small == 0 || large > small {
+		t.Error("a large table writes more")
+	}
+}
+
 // TestLoadMalformed: damaged records give a usable table, and missing ones an unknown table.
 func TestLoadMalformed(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
