@@ -94,6 +94,25 @@ func TestResolveDelayContinues(t *testing.T) {
 	}
 }
 
+// Large batches take long, so the entries of their ranges are far apart. But each batch follows the previous one's Resolve at once.
+func TestResolveOfSlowBatchIsDelayed(t *testing.T) {
+	for pause, want := range map[time.Duration]bool{time.Millisecond: true, 300 * time.Millisecond: false} {
+		w := newStepWorld(t)
+		w.prepared(4, 2, "n")
+		w.later(time.Second)
+		w.do(4, resolveOf(2, "n", 0))
+		w.later(pause)
+		op := w.committedAt()
+		op.MayWait = true
+		w.later(time.Second)
+		resolve := w.begins(4, op)
+		w.later(100 * time.Millisecond)
+		if delayed := resolve.answers == 0; delayed != want {
+			t.Errorf("after a pause of %v: delayed %v, want %v", pause, delayed, want)
+		}
+	}
+}
+
 func TestResolveIsNotDelayed(t *testing.T) {
 	for _, test := range []struct {
 		name   string
@@ -101,7 +120,6 @@ func TestResolveIsNotDelayed(t *testing.T) {
 		before func(*stepWorld, *pontoonpb.ResolveRequest)
 	}{
 		{"rare entries", 300 * time.Millisecond, func(*stepWorld, *pontoonpb.ResolveRequest) {}},
-		{"no recent entry", 0, func(w *stepWorld, _ *pontoonpb.ResolveRequest) { w.later(300 * time.Millisecond) }},
 		{"the sender waits", 0, func(_ *stepWorld, op *pontoonpb.ResolveRequest) { op.MayWait = false }},
 		{"an abort", 0, func(_ *stepWorld, op *pontoonpb.ResolveRequest) { op.Commit = false }},
 		{"a repetition", 0, func(w *stepWorld, op *pontoonpb.ResolveRequest) { w.do(4, resolveOf(1, "m", op.Revision)) }},

@@ -88,6 +88,7 @@ func (pl *Pipeline) Submit(p *Proposal) {
 	case *pontoonpb.YieldRequest:
 		pl.yield(p, op)
 	case *pontoonpb.ResolveRequest:
+		pl.cleanup.resolveAt = pl.deps.Now()
 		if !pl.delay(p) {
 			pl.queue.add(p)
 		}

@@ -33,19 +33,22 @@ type cleanup struct {
 	delayed    []*Proposal // not acknowledged, oldest first
 	delayUntil time.Time   // set when delayed gets its first step
 
-	// entries has the times of the last two entries that clients waited for, the latest first. Entries of cleanup steps do not
-	// count, or the delay would make an idle range look busy.
-	entries [2]time.Time
+	// entryAt is when the range last appended an entry that clients waited for. Entries of cleanup steps do not count, or the
+	// delay would make an idle range look busy. resolveAt is when it last received a Resolve.
+	entryAt, resolveAt time.Time
+	// pause is how long the range had neither before entryAt. The time between two entries would mislead: a large batch holds its
+	// locks for long, but the next one follows its Resolve at once.
+	pause time.Duration
 }
 
 func (c *cleanup) noteEntry(now time.Time) {
-	c.entries[1] = c.entries[0]
-	c.entries[0] = now
+	c.pause = min(now.Sub(c.entryAt), now.Sub(c.resolveAt))
+	c.entryAt = now
 }
 
-// expectsEntry reports whether recent entries were less than some time apart, so that the next one probably is too.
-func (c *cleanup) expectsEntry(now time.Time, within time.Duration) bool {
-	return now.Sub(c.entries[0]) < within && c.entries[0].Sub(c.entries[1]) < within
+// expectsEntry reports whether the last pause was shorter than some time, so that the next one probably is too.
+func (c *cleanup) expectsEntry(within time.Duration) bool {
+	return !c.entryAt.IsZero() && c.pause < within
 }
 
 // delayLimit returns how long a cleanup step may wait for the next entry.
@@ -68,7 +71,7 @@ func (pl *Pipeline) delay(p *Proposal) bool {
 	c := &pl.cleanup
 	now := pl.deps.Now()
 	limit := pl.delayLimit()
-	if !c.expectsEntry(now, limit) {
+	if !c.expectsEntry(limit) {
 		return false
 	}
 	if len(c.delayed) == 0 {
