@@ -310,9 +310,12 @@ func (p *Planner) describeSize(i int32) []string {
 		return nil
 	}
 	own := p.ledger.limitOf(r.Desc)
-	limit := p.c.rangeLimitWithin(own.live, own.staging)
+	limit := p.c.rangeLimitWithin(own.live, stagingLimit{})
 	line := fmt.Sprintf("it is split above %s of current data (%s)", humanize.Bytes(limit.Split), limit.Why)
-	if limit.Split > p.set.SplitBytes && p.survey.marks[i]&linked == 0 {
+	if staging := own.staging; staging.node != nil {
+		line += fmt.Sprintf(", or above the %s on disk, with history, that %s can receive", humanize.Bytes(staging.bytes), staging.node.title())
+	}
+	if own.staging.lower(limit.Split) > p.set.SplitBytes && p.survey.marks[i]&linked == 0 {
 		line += fmt.Sprintf(", or above %s if a smaller piece has to move", humanize.Bytes(p.set.SplitBytes))
 	}
 	return []string{line}

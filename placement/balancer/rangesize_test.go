@@ -1,10 +1,12 @@
 package balancer
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -56,8 +58,14 @@ func TestRangeLimit(t *testing.T) {
 		if got := c.RangeLimit(); got.Split != test.split || got.Why != test.why {
 			t.Errorf("got %+v, want %d (%s)", got, test.split, test.why)
 		}
-		if lines := strings.Join(Explain(c, 10), "\n"); !strings.Contains(lines, "("+test.why+")") {
-			t.Errorf("the explanation lacks %q:\n%s", test.why, lines)
+		// Staging space limits the size on disk, so a range that compresses well may have more current data than that.
+		why, _, lowered := strings.Cut(test.why, ", lowered")
+		want := "(" + why + ")"
+		if lowered {
+			want = fmt.Sprintf("4.0 GiB of current data %s, or above the %s on disk, with history, that b can receive", want, humanize.Bytes(test.split))
+		}
+		if lines := strings.Join(Explain(c, 10), "\n"); !strings.Contains(lines, want) {
+			t.Errorf("the explanation lacks %q:\n%s", want, lines)
 		}
 	}
 }
