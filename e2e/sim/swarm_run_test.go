@@ -146,6 +146,9 @@ func (s *swarm) setThresholds() (lowered []string) {
 	}
 	if s.on["rival-batches"] {
 		setRivalBatchThresholds()
+		// With smaller windows, a watcher reads fewer revisions per second than these bursts write, and never catches up.
+		threshold.Set("watch.windowBytes", 32<<10)
+		threshold.Set("rangefeed.answerBytes", 32<<10)
 	}
 	return lowered
 }
