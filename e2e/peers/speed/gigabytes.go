@@ -50,8 +50,10 @@ func (t *turn) nextValue() string {
 	if !t.o.randomValues {
 		return value(t.o.value)
 	}
-	return randomNoise()[rand.IntN(len(randomNoise())-t.o.value):][:t.o.value]
+	return randomValue(t.o.value)
 }
+
+func randomValue(n int) string { return randomNoise()[rand.IntN(len(randomNoise())-n):][:n] }
 
 func (t *turn) randomKey() string { return loadKey(rand.IntN(t.o.size)) }
 

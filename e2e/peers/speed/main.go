@@ -47,6 +47,7 @@ var modes = []mode{
 	{"cachedload", "the peak write rate while -tenants read their caches every -read-gap; use it with -old", 3, cachedLoad.mode},
 	{"wide", "puts, lists and watches of a prefix with 1,000 ranges", 3, wide.mode},
 	{"apps", "the requests of JuiceFS and other metadata stores on six nodes, unsplit and split", 3, apps},
+	{"linked", "a metadata store that grows to -gib with default flags; -only copies loses a node, and returns a stale one", 5, linked},
 	{"sessions", "short-lived leases and a contended lock", 3, sessions.mode},
 	{"biglease", "puts while a lease of twice -size keys is listed and revoked", 3, bigLease.mode},
 	{"queue", "reads behind -size deleted keys", 3, queue.mode},

@@ -45,7 +45,8 @@ type options struct {
 	readGap  time.Duration // of cached and cachedload
 	kube     kubeOptions
 
-	randomValues bool // of gigabytes
+	randomValues bool    // of gigabytes
+	gib          float64 // of linked
 
 	scale scaleOptions
 
@@ -133,6 +134,7 @@ var modeDefaults = map[string]string{
 	"throughput": "quota=0 callers=1000 only=put,hot time=3s wait=0",
 	"contention": "replicas=3 quota=0 callers=300 only=txn-skew,batch-skew",
 	"apps":       "nodes=6 replicas=3 ranges=1,24 callers=1,16,200 size=48000 value=100",
+	"linked":     "nodes=6 replicas=3 ranges=1 callers=1,16,200 size=48000 value=100 only=rates rest=1m wait=5m",
 	"kube":       "nodes=6 size=2000 only=peak,steady,traffic,history,stream",
 	"cachedload": "tenants=200 read-gap=200ms",
 	"gigabytes":  "size=1000000 value=3000",
@@ -167,6 +169,7 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 	fs.IntVar(&o.size, "size", 100_000, "keys, versions or Kubernetes nodes, in apps, soak and the modes that name it")
 	fs.IntVar(&o.large, "large", 0, "keys: also run the commands on this `number` of keys, and compare the time per key")
 	fs.IntVar(&o.value, "value", 160, "apps, keys, prevkv, capacity, cold, gigabytes, scale, tune: `bytes` of each value")
+	fs.Float64Var(&o.gib, "gib", 7, "linked: `GiB` of keys and values to load")
 	fs.BoolVar(&o.randomValues, "random", false, "gigabytes: write values that do not compress")
 	fs.DurationVar(&o.loadTime, "load-time", 0, "cold, kube: stop loading after this time, even with fewer keys or pods")
 	fs.DurationVar(&o.time, "time", 0,
@@ -184,6 +187,7 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 		"apps, biglease, contention, distance, load, overload, floods, scale, throughput, tune, watches, soak: "+
 			"only these `workloads`, separated by commas; "+
 			"gigabytes: these of watched, reads and writes after the cycle, or only the cycle; "+
+			"linked: these of rates, copies and joined, which starts with -replicas nodes; "+
 			"kube: these of peak, steady, traffic, history, stream and faults; readme: these modes; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals; readme, scale, tune: a trial with tiny sizes")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
@@ -260,6 +264,12 @@ func (o *options) modeRules(mode string) []flagRule {
 		return []flagRule{{"replicas", "3 in this mode", o.replicas == scaleReplicas}}
 	case "apps":
 		return []flagRule{{"ranges", "at most -size in this mode", slices.Max(o.rangeCounts) <= o.size}}
+	case "linked":
+		return []flagRule{
+			{"gib", "more than 0", o.gib > 0},
+			{"replicas", "3 or more, and less than -nodes, in this mode", o.replicas >= 3 && o.sharded()},
+			{"ranges", "1 in this mode", o.rangeCounts[0] == 1},
+		}
 	case "gigabytes":
 		return []flagRule{{"value", "at most 700000 in this mode, so that two fit in a request", o.value <= 700_000}}
 	case "cached", "cachedload":

@@ -46,7 +46,9 @@ type turn struct {
 }
 
 // startTurn starts a cluster. Pontoon has its default flags, and etcd needs a larger quota.
-func (s *sheet) startTurn(store string) *turn {
+func (s *sheet) startTurn(store string) *turn { return s.startTurnOf(store, s.o.members(store)) }
+
+func (s *sheet) startTurnOf(store string, nodes int) *turn {
 	flags := s.o.shardFlags(store, "")
 	if store == "etcd" {
 		flags = []string{"--quota-backend-bytes", "17179869184"}
@@ -54,7 +56,7 @@ func (s *sheet) startTurn(store string) *turn {
 	if s.o.profile != "" {
 		flags = append(flags, "--enable-pprof")
 	}
-	c := must(s.o.launch(store, store, s.o.members(store), flags))
+	c := must(s.o.launch(store, store, nodes, flags))
 	if store != "etcd" {
 		c.command("balance", "settings", "freeMin=0.001", "--yes") // the nodes share one disk, which the run may fill
 	}
