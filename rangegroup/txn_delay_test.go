@@ -113,6 +113,16 @@ func TestResolveOfSlowBatchIsDelayed(t *testing.T) {
 	}
 }
 
+// Transactions that only read a range add no entries, however often they come.
+func TestReadsDoNotDelayResolve(t *testing.T) {
+	w := newStepWorld(t)
+	w.do(4, volatilePrepareOf(2, "n"))
+	w.do(4, resolveOf(2, "n", 0))
+	op := w.committedAt()
+	op.MayWait = true
+	w.do(4, op)
+}
+
 func TestResolveIsNotDelayed(t *testing.T) {
 	for _, test := range []struct {
 		name   string

@@ -88,7 +88,9 @@ func (pl *Pipeline) Submit(p *Proposal) {
 	case *pontoonpb.YieldRequest:
 		pl.yield(p, op)
 	case *pontoonpb.ResolveRequest:
-		pl.cleanup.resolveAt = pl.deps.Now()
+		if pl.txns.ReleasesLogged(op) {
+			pl.cleanup.resolveAt = pl.deps.Now()
+		}
 		if !pl.delay(p) {
 			pl.queue.add(p)
 		}

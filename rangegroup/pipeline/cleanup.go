@@ -34,7 +34,7 @@ type cleanup struct {
 	delayUntil time.Time   // set when delayed gets its first step
 
 	// entryAt is when the range last appended an entry that clients waited for. Entries of cleanup steps do not count, or the
-	// delay would make an idle range look busy. resolveAt is when it last received a Resolve.
+	// delay would make an idle range look busy. resolveAt is when it last received a Resolve of logged locks.
 	entryAt, resolveAt time.Time
 	// pause is how long the range had neither before entryAt. The time between two entries would mislead: a large batch holds its
 	// locks for long, but the next one follows its Resolve at once.

@@ -26,6 +26,11 @@ func (t *table) MayDelay(op proto.Message) bool {
 	return false
 }
 
+// ReleasesLogged reports whether a Resolve ends a transaction that writes here, unlike one that has only compared or read keys.
+func (t *table) ReleasesLogged(op *pontoonpb.ResolveRequest) bool {
+	return t.prepared[wire.AttemptFromProto(op.Attempt)].logged()
+}
+
 // MayPassDelayed reports whether a request only takes or releases volatile locks, which usually needs no entry. A Prepare that
 // would skip a lock may not pass, because the lock's holder may have committed already.
 func (t *table) MayPassDelayed(op proto.Message) bool {
