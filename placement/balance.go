@@ -214,6 +214,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 		c.Nodes = append(c.Nodes, s.nodeLocked(now, n))
 	}
 	applyStaging(c, staged)
+	st.copies.markStaged(c)
 	c.Latency = st.latencyLocked(c.Nodes)
 	c.FailedSteps = maps.Clone(st.ended.retries)
 	c.HotSince = map[ids.NodeID]time.Duration{}

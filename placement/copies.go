@@ -64,6 +64,27 @@ func (c copies) advancedAt(id ids.RangeID, to ids.NodeID) time.Duration {
 	return 0
 }
 
+// markStaged estimates the disk space that each node has taken for the snapshots of its voters. An attempt that was interrupted
+// keeps its files for a while, so the furthest one counts.
+func (c copies) markStaged(cluster *balancer.Cluster) {
+	if len(c) == 0 {
+		return
+	}
+	for i := range cluster.Ranges {
+		r := &cluster.Ranges[i]
+		copied := c[r.Desc.ID]
+		if copied == nil || r.Bytes == 0 {
+			continue
+		}
+		for _, rep := range r.Desc.Replicas {
+			if n := nodeOf(cluster, rep.Node); n != nil && !rep.Learner {
+				share := min(float64(copied.to[rep.Node].most)/float64(r.Bytes), 1)
+				n.StagedBytes += uint64(share * float64(r.Stored()))
+			}
+		}
+	}
+}
+
 // markCopies makes a snapshot of the cluster measure the timeouts of copies from their last progress. The planner
 // regards a learner as stalled some time after its range's last change, and replaces a voter that stays missing.
 func (s *reports) markCopies(c *balancer.Cluster) {

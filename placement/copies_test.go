@@ -40,6 +40,34 @@ func TestCopyTimeoutsStartAtTheLastProgress(t *testing.T) {
 	}
 }
 
+// A voter's snapshot replaces its old data, so it must not lower the limit of its own range. A learner's takes its space for good.
+func TestSnapshotKeepsItsStagingSpace(t *testing.T) {
+	const gib = 1 << 30
+	limit := func(learner bool, sent, free uint64) uint64 {
+		var s reports
+		s.forget()
+		copying(&s, time.Hour, 1, sent)
+		d := &ids.Descriptor{ID: 3, Replicas: []ids.ReplicaDesc{{Node: 1}, {Node: 4, Learner: learner}}}
+		cluster := &balancer.Cluster{
+			Settings: balancer.Settings{OnDemand: true},
+			Nodes:    []balancer.Node{{ID: 4, DiskBytes: 100 * gib, CapacityBytes: 100 * gib, FreeBytes: free}},
+			Ranges:   []balancer.Range{{Desc: d, Bytes: 8 * gib, StoredBytes: 4 * gib}},
+		}
+		s.copies.markStaged(cluster)
+		return cluster.RangeLimit().Stored
+	}
+	before := limit(false, 0, 6*gib)
+	if before < 4*gib {
+		t.Fatalf("the range does not fit in %d bytes", before)
+	}
+	if during := limit(false, 6*gib, 3*gib); during != before {
+		t.Errorf("a voter's snapshot has changed the limit from %d to %d", before, during)
+	}
+	if during := limit(true, 6*gib, 3*gib); during != before-3*gib {
+		t.Errorf("a learner's snapshot has changed the limit from %d to %d, want 3 GiB less", before, during)
+	}
+}
+
 func TestTransfersWaitForCopies(t *testing.T) {
 	var s reports
 	s.forget()

@@ -25,7 +25,7 @@ func (s *Service) recordStaging(c *balancer.Cluster) {
 	disks := map[ids.NodeID]space.Disk{}
 	for i := range c.Nodes {
 		if n := &c.Nodes[i]; c.Settings.OnDemand && n.State != balancer.Gone {
-			disks[n.ID] = space.Disk{Size: n.DiskBytes, Capacity: n.CapacityBytes, Free: n.FreeBytes}
+			disks[n.ID] = n.Disk()
 		}
 	}
 	s.mu.Lock()

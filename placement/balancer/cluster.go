@@ -110,6 +110,8 @@ type Node struct {
 	// StagingBytes is the least staging space that the node has had lately (rangesize.go), or 0. It may be known while
 	// the node's disk is not.
 	StagingBytes uint64
+	// StagedBytes is the disk space of the snapshots that its voters are receiving. It is freed when they replace the old data.
+	StagedBytes uint64
 	// Reserved is the size of the copies to the node that FreeBytes may not reflect yet. DataBytes is the disk space
 	// that its engine uses, or 0 if that is unknown.
 	Reserved, DataBytes uint64

@@ -115,9 +115,15 @@ func newStagingLimits(nodes []Node, set *Settings, full uint64) stagingLimits {
 	return limits
 }
 
+// Disk returns the node's space as it will be once its voters have installed their snapshots. Otherwise a snapshot would use up
+// its own staging space, and its range would be split although it fits.
+func (n *Node) Disk() space.Disk {
+	return space.Disk{Size: n.DiskBytes, Capacity: n.CapacityBytes, Free: min(n.FreeBytes+n.StagedBytes, n.CapacityBytes)}
+}
+
 // staging returns the lesser of the node's present and recorded staging space, or 0 if both are unknown.
 func (n *Node) staging() uint64 {
-	present := space.Disk{Size: n.DiskBytes, Capacity: n.CapacityBytes, Free: n.FreeBytes}.Staging()
+	present := n.Disk().Staging()
 	if present == 0 || n.StagingBytes == 0 {
 		return max(present, n.StagingBytes)
 	}
@@ -161,15 +167,20 @@ func (c *Cluster) RangeLimit() space.RangeLimit {
 
 // MergedLimit returns the size of current data above which two neighbors would be split again after a merge.
 func (c *Cluster) MergedLimit(left, right *ids.Descriptor) uint64 {
-	set := c.Settings.withDefaults()
-	l := ledger{links: c.effectiveLinks()}
-	l.open(c.Nodes, &set, nil)
 	merged := *left
 	merged.Span.End = right.Span.End
-	if l.links.Links.Of(merged.Span) == nil {
+	return c.SplitLimit(&merged)
+}
+
+// SplitLimit returns the size above which a range without history or compression is split.
+func (c *Cluster) SplitLimit(d *ids.Descriptor) uint64 {
+	l := ledger{links: c.effectiveLinks()}
+	if l.links.Links.Of(d.Span) == nil {
 		return c.RangeLimit().Split
 	}
-	limit := l.limitOf(&merged)
+	set := c.Settings.withDefaults()
+	l.open(c.Nodes, &set, nil)
+	limit := l.limitOf(d)
 	return limit.staging.lower(limit.live)
 }
 
