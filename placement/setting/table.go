@@ -21,7 +21,7 @@ const (
 	Leaders     = "leaders"     // a LeadersChoice
 	Shares      = "shares"      // the nodes that get fewer replicas than their disks imply; only the placement leader reads it
 	Staging     = "staging"     // the space that nodes have for snapshots; only the placement leader reads it
-	Links       = "links"       // the spans whose keys are linked by Txns; only the placement leader reads it
+	Links       = "links"       // the spans whose keys are linked by Txns; only the placement leader and simulations read it
 
 	// KubernetesMembers is Published once the list of members may have been published to Kubernetes.
 	KubernetesMembers = "kubernetes-members"

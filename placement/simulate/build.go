@@ -55,7 +55,9 @@ func (s *simulation) addShards() {
 		case len(s.Data) == 0:
 			g := newDirectory(r.Desc.Span, float64(r.Bytes), float64(s.Ranges.ValueSize), rates{r.Writes, r.Reads})
 			if s.live != nil && r.Bytes > splitBytes { // the cluster would have split it if the excess were not history
-				g.size, g.oldHistory = float64(splitBytes), float64(r.Bytes-splitBytes)
+				current := min(r.Bytes, s.cluster.SplitLimit(r.Desc)) // linked ranges have a higher limit
+				g.size = float64(current)
+				g.oldHistory = float64(r.Bytes - current)
 			}
 			segments, s.workload.dirs = []segment{g}, append(s.workload.dirs, g.dir)
 		case r.Desc.ID == ids.FirstUserRange:

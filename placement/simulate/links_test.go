@@ -63,6 +63,26 @@ func wantStill(t *testing.T, s *simulation) {
 	}
 }
 
+// A simulation of a live cluster cannot sample its writes, so it has to keep the links that the cluster has found.
+func TestLiveClusterKeepsItsLinks(t *testing.T) {
+	s := prepareLoop(t, 1, "nodes: [{count: 3}]", list("data", fileSystem("/fs/", "3GiB", "100%", 1000, 1000)), "duration: 1m")
+	scaleData(s, func(*segment) float64 { return 4 })
+	rest(t, s)
+	for _, linked := range []bool{true, false} {
+		live := s.cluster
+		if !linked {
+			live.Links.Links = nil
+		}
+		scenario, err := ParseFor(&live, []byte("duration: 1m"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if splits := rest(t, build(scenario)).Splits; (splits == 0) != linked {
+			t.Errorf("linked %v: a range of 12 GiB is split %d times", linked, splits)
+		}
+	}
+}
+
 // TestLoopLinkedStoreStaysWhole: added nodes get no piece of a linked store, and still get their share of any other.
 func TestLoopLinkedStoreStaysWhole(t *testing.T) {
 	for linked, whole := range map[string]bool{"100%": true, "70%": true, "20%": false} {

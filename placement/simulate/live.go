@@ -52,6 +52,7 @@ func startOf(d *ids.Descriptor) []byte {
 // adopt begins with a snapshot of a real cluster. Copies and replacements in progress count as complete.
 func (s *simulation) adopt(live *balancer.Cluster) {
 	s.cluster.Settings, s.cluster.Nodes, s.cluster.Trends = live.Settings, slices.Clone(live.Nodes), live.Trends
+	s.cluster.Links = live.Links // the model has no samples of the real writes, so they stay as they are
 	for i := range s.cluster.Nodes {
 		n := &s.cluster.Nodes[i]
 		def(&n.CapacityBytes, defaultCapacity)

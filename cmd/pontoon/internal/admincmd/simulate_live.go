@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/balancer/link"
 	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/placement/setting"
@@ -42,6 +43,7 @@ func liveCluster(ctx context.Context, a *cli.Conn) (*balancer.Cluster, error) {
 		return nil, err
 	}
 	c := &balancer.Cluster{Trends: trend.Resume(trend.ParseLimits(all[setting.Shares]))}
+	c.Links = link.Findings{At: time.Now(), Links: link.Parse(all[setting.Links])}
 	defaults := balancer.Settings{LeaderPolicy: balancer.LeadersAuto}
 	// The cluster ignores invalid values too.
 	c.Settings, _ = placement.SettingsOf(defaults, all[placement.BalanceSetting], all[placement.LeadersSetting])
