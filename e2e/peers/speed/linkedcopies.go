@@ -28,6 +28,7 @@ func (s *linkedStore) replaceLostNode() {
 // returnFromBeyondLog restarts a follower after more writes than the others keep for it.
 func (s *linkedStore) returnFromBeyondLog() {
 	const putBytes, putsPerCompaction = 1 << 20, 128
+	s.command("balance", "settings", "repairAfter=2h", "--yes") // a slow machine needs longer for the writes than the default allows
 	_, follower := s.leaderAndFollower()
 	killed := s.kill(follower)
 
@@ -43,8 +44,9 @@ func (s *linkedStore) returnFromBeyondLog() {
 			return err
 		})
 	})
-	stop := s.createFiles() // any earlier, they would have the large writes throttled until the follower is replaced
+	stop := s.createFiles() // any earlier, they would have the large writes throttled
 	s.restart(follower)
+	s.command("balance", "settings", "repairAfter=", "--yes")
 	s.show("returned follower: absence", "s", time.Since(killed).Seconds())
 	interrupted := s.followCopy("returned follower")
 	s.checkFailures("returned follower", stop(), []time.Time{interrupted})
