@@ -161,10 +161,10 @@ func (s *linkedStore) kill(node int) time.Time {
 	return killed
 }
 
-// restart starts a node again. Clients return to it once they have reconnected.
+// restart starts a node again. Clients return to it once they have reconnected. It does not wait until the node is ready,
+// because that includes its copy.
 func (s *linkedStore) restart(node int) {
 	check(s.Nodes[node].Start())
-	check(s.Nodes[node].WaitReady(s.ctx))
 	s.retry("reconnect", func(ctx context.Context) error { return failure(s.clients[node].Get(ctx, appLeaderKey)) })
 	s.logf("%s has restarted", s.Nodes[node].Name)
 	s.mu.Lock()
