@@ -17,14 +17,19 @@ func (p *Planner) describeLink(i int32) []string {
 		return nil
 	}
 	if k.single() {
-		return []string{
+		lines := []string{
 			fmt.Sprintf("its keys are linked: "+crosses, percent(k.Share())),
 			"so it is not split for a node's share or for a hot node; a split for its size would make those writes cross-range Txns",
 		}
+		keptAfter := int(k.to) < len(p.ranges) && p.ranges[k.to].Kept
+		if p.ranges[i].Kept || keptAfter {
+			lines = append(lines, "an operator has set one of its boundaries, which stays whatever crosses it, until pontoon range merge removes it")
+		}
+		return lines
 	}
 	finding := fmt.Sprintf("it is one of %d ranges with %s of linked keys: "+crosses, k.to-k.from, humanize.Bytes(k.whole.live), percent(k.Share()))
 	if k.apart != "" {
-		return []string{finding, "the ranges stay apart, because " + k.apart}
+		return []string{finding, "the ranges are not merged for these writes, because " + k.apart}
 	}
 	when := "as soon as all of them are healthy, and no learner member has a copy"
 	if wait := p.survey.untilMerge(k); wait > 0 {

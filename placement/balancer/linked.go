@@ -2,6 +2,7 @@ package balancer
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"sort"
 	"time"
@@ -77,16 +78,28 @@ const apartForLoad = "their boundaries spread load that mostly crosses none"
 func (s *survey) whyApart(k *linkedSpan) string {
 	why := s.obstacle(k)
 	t := s.ranges[k.from].trend
-	switch {
-	case t != nil && why == apartForLoad:
-		t.ApartUntil = s.now + max(s.set.day(), s.set.MergeAfter)
-	case t != nil && why != "":
-		t.ApartUntil = max(t.ApartUntil, s.now+s.set.MergeAfter)
-	case t != nil && s.now < t.ApartUntil:
-		k.nearlyTogether = t.ApartUntil-s.now <= s.set.MergeAfter
-		return "something has kept them apart lately, which counts for another " + humanize.Duration(t.ApartUntil-s.now)
+	if t == nil {
+		return why
 	}
-	return why
+	left := t.ApartAt + s.obstacleLasts(t.Obstacle) - s.now
+	if why != "" && s.obstacleLasts(why) >= left {
+		t.ApartAt = s.now
+		t.Obstacle = why
+	}
+	if why != "" || left <= 0 {
+		return why
+	}
+	k.nearlyTogether = left <= s.set.MergeAfter
+	return fmt.Sprintf("they wait another %s after the end of this obstacle: %s", humanize.Duration(left), t.Obstacle)
+}
+
+// obstacleLasts returns how long an obstacle counts after its end. It follows the current settings, so that lowering MergeAfter
+// also shortens a wait that has begun.
+func (s *survey) obstacleLasts(obstacle string) time.Duration {
+	if obstacle == apartForLoad {
+		return max(s.set.day(), s.set.MergeAfter)
+	}
+	return s.set.MergeAfter
 }
 
 // obstacle returns what keeps the ranges of a link from merging now, apart from faults and changes in progress.

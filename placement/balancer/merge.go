@@ -3,6 +3,7 @@ package balancer
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -107,7 +108,7 @@ func (p *Planner) mergeOne(i int32) {
 		p.draft.waits++
 		p.draft.refuse(i, to, "waiting to move for a merge: the nodes involved are at their snapshot limit")
 	default:
-		p.addLearner(i, to, "colocating with the preceding range "+left.Desc.String()+" for a merge")
+		p.addLearner(i, to, fmt.Sprintf("colocating with the preceding range %d for a merge", left.Desc.ID))
 	}
 }
 

@@ -100,6 +100,10 @@ func TestLoopLinkedStoreStaysWhole(t *testing.T) {
 		}
 		wantText(t, explainFirst(s), "its keys are linked: ", "% of the writes cross", "split above 16.0 GiB", "next: nothing")
 		wantText(t, strings.Join(balancer.ExplainNode(&s.cluster, 6), "\n"), "linked keys: it holds none of their 7.0 GiB")
+		first := s.find(ids.FirstUserRange)
+		first.Kept = true
+		wantText(t, explainFirst(s), "an operator has set one of its boundaries")
+		first.Kept = false
 		if refusals := s.plan().Refusals; len(refusals) > 0 {
 			t.Errorf("%s linked: at rest, the plan has the refusals %v", linked, refusals)
 		}
@@ -141,6 +145,25 @@ func TestLoopLinkedStoreComesTogether(t *testing.T) {
 	})
 }
 
+// The wait after an obstacle names it, and follows a change of mergeAfter.
+func TestLoopLinkedWaitFollowsSetting(t *testing.T) {
+	s := splitStore(t, 1, list("nodes", zoned(6, 4, "256GiB")), "7GiB", 100, 100)
+	pass := func(plans int) {
+		for range plans {
+			s.advance(s.cluster.Now + 10*time.Second)
+			s.plan()
+		}
+	}
+	s.cluster.Settings.Paused[balancer.MergeRanges] = true
+	pass(100)
+	s.cluster.Settings.Paused[balancer.MergeRanges] = false
+	pass(6)
+	wantText(t, explainFirst(s), "they wait another 59m after the end of this obstacle: the merge scheduler is paused")
+	s.cluster.Settings.MergeAfter = 30 * time.Second
+	pass(1)
+	wantText(t, explainFirst(s), "the ranges merge on n")
+}
+
 // TestLoopLinkedStoreStaysApart: nothing moves for a merge that cannot happen, or would be undone.
 func TestLoopLinkedStoreStaysApart(t *testing.T) {
 	for _, c := range []struct {
@@ -158,7 +181,7 @@ func TestLoopLinkedStoreStaysApart(t *testing.T) {
 		if a := rest(t, s); a.Splits+a.Merges+a.Copies > 0 || len(userRanges(s)) == 1 {
 			t.Errorf("%s: %d ranges after %d splits, %d merges and %d copies", c.why, len(userRanges(s)), a.Splits, a.Merges, a.Copies)
 		}
-		wantText(t, explainFirst(s), "the ranges stay apart", c.why)
+		wantText(t, explainFirst(s), "the ranges are not merged", c.why)
 	}
 }
 

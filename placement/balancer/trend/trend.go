@@ -64,8 +64,9 @@ type Range struct {
 	Load, Peak float64
 	// BusyAt is the last time at which the range was too busy to be merged with its left neighbor.
 	BusyAt time.Duration
-	// ApartUntil is the time before which the linked ranges that begin with this one are not kept together.
-	ApartUntil time.Duration
+	// ApartAt is the last time at which Obstacle kept the linked ranges apart that begin with this one.
+	ApartAt  time.Duration
+	Obstacle string
 	// TriedAt is the last time at which it was given another leader on a guess.
 	TriedAt time.Duration
 	// Before has the range's voters at LostAt, when one of them was declared lost. It is nil if none was lately.
@@ -148,7 +149,7 @@ func (t *Trends) ObserveRanges(last *Trends, count int, sample func(i int) Sampl
 		for len(before) > 1 && bytes.Compare(before[1].Span.Start, s.Span.Start) <= 0 {
 			before = before[1:]
 		}
-		r := Range{BusyAt: Never, ApartUntil: Never, TriedAt: Never}
+		r := Range{BusyAt: Never, ApartAt: Never, TriedAt: Never}
 		if len(before) > 0 {
 			r = before[0]
 		}
