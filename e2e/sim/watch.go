@@ -439,6 +439,7 @@ func (u *watchUser) give(id int64, w *watcher, h history.WatchResponse) {
 		u.drop(id)
 		heir := &watcher{Span: w.Span, NoPut: w.NoPut, NoDelete: w.NoDelete, PrevKV: w.PrevKV}
 		heir.fragment, heir.notify, heir.start = w.fragment, w.notify, h.Compact
+		heir.position = h.Compact - 1 // the cancellation accounts for the earlier events
 		u.all = append(u.all, heir)
 		u.open(heir)
 	default:
