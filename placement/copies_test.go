@@ -40,7 +40,8 @@ func TestCopyTimeoutsStartAtTheLastProgress(t *testing.T) {
 	}
 }
 
-// A voter's snapshot replaces its old data, so it must not lower the limit of its own range. A learner's takes its space for good.
+// A voter's snapshot replaces its old data, so it must not lower the limit of its own range.
+// A learner's takes its space permanently.
 func TestSnapshotKeepsItsStagingSpace(t *testing.T) {
 	const gib = 1 << 30
 	limit := func(learner bool, sent, free uint64) uint64 {

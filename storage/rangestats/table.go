@@ -287,7 +287,9 @@ func (t *Table) coalesceLocked() {
 	joined := false
 	for i := len(t.buckets) - 1; i > 0; i-- {
 		left, right := t.buckets[i-1], t.buckets[i]
-		if right.edge || t.dueLocked(left) || t.dueLocked(right) || left.Bytes+right.Bytes > t.bucketSize/2 {
+		needsScan := t.dueLocked(left) || t.dueLocked(right)
+		small := left.Bytes+right.Bytes <= t.bucketSize/2
+		if right.edge || needsScan || !small {
 			continue
 		}
 		both := left.clone()

@@ -15,7 +15,7 @@ import (
 
 // This file has the two faults after which a linked store's only range is copied whole.
 
-// replaceLostNode kills a follower for good, and waits for the repair.
+// replaceLostNode kills a follower permanently, and waits for the repair.
 func (s *linkedStore) replaceLostNode() {
 	stop := s.createFiles()
 	_, lost := s.leaderAndFollower()
