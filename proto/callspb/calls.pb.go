@@ -408,6 +408,228 @@ func (x *Range) GetLeader() uint64 {
 	return 0
 }
 
+// KeysRequest, KeysResponse and KeyChild have the wire format of their namesakes in pontoonpb, which is too large for
+// applications to import.
+type KeysRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	After         []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
+	Limit         uint32                 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	Separator     []byte                 `protobuf:"bytes,4,opt,name=separator,proto3" json:"separator,omitempty"`
+	Revision      int64                  `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	SkipEstimates bool                   `protobuf:"varint,6,opt,name=skip_estimates,json=skipEstimates,proto3" json:"skip_estimates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeysRequest) Reset() {
+	*x = KeysRequest{}
+	mi := &file_calls_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeysRequest) ProtoMessage() {}
+
+func (x *KeysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_calls_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeysRequest.ProtoReflect.Descriptor instead.
+func (*KeysRequest) Descriptor() ([]byte, []int) {
+	return file_calls_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *KeysRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *KeysRequest) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *KeysRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *KeysRequest) GetSeparator() []byte {
+	if x != nil {
+		return x.Separator
+	}
+	return nil
+}
+
+func (x *KeysRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *KeysRequest) GetSkipEstimates() bool {
+	if x != nil {
+		return x.SkipEstimates
+	}
+	return false
+}
+
+type KeysResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Children      []*KeyChild            `protobuf:"bytes,1,rep,name=children,proto3" json:"children,omitempty"`
+	Next          []byte                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	Revision      int64                  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	Separator     []byte                 `protobuf:"bytes,5,opt,name=separator,proto3" json:"separator,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeysResponse) Reset() {
+	*x = KeysResponse{}
+	mi := &file_calls_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeysResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeysResponse) ProtoMessage() {}
+
+func (x *KeysResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_calls_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeysResponse.ProtoReflect.Descriptor instead.
+func (*KeysResponse) Descriptor() ([]byte, []int) {
+	return file_calls_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *KeysResponse) GetChildren() []*KeyChild {
+	if x != nil {
+		return x.Children
+	}
+	return nil
+}
+
+func (x *KeysResponse) GetNext() []byte {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
+func (x *KeysResponse) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *KeysResponse) GetSeparator() []byte {
+	if x != nil {
+		return x.Separator
+	}
+	return nil
+}
+
+type KeyChild struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Directory     bool                   `protobuf:"varint,2,opt,name=directory,proto3" json:"directory,omitempty"`
+	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	ModRevision   int64                  `protobuf:"varint,4,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyChild) Reset() {
+	*x = KeyChild{}
+	mi := &file_calls_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyChild) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyChild) ProtoMessage() {}
+
+func (x *KeyChild) ProtoReflect() protoreflect.Message {
+	mi := &file_calls_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyChild.ProtoReflect.Descriptor instead.
+func (*KeyChild) Descriptor() ([]byte, []int) {
+	return file_calls_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *KeyChild) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KeyChild) GetDirectory() bool {
+	if x != nil {
+		return x.Directory
+	}
+	return false
+}
+
+func (x *KeyChild) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *KeyChild) GetModRevision() int64 {
+	if x != nil {
+		return x.ModRevision
+	}
+	return 0
+}
+
 var File_calls_proto protoreflect.FileDescriptor
 
 const file_calls_proto_rawDesc = "" +
@@ -440,7 +662,24 @@ const file_calls_proto_rawDesc = "" +
 	"\x05Range\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\fR\x03end\x12\x16\n" +
-	"\x06leader\x18\x03 \x01(\x04R\x06leader2;\n" +
+	"\x06leader\x18\x03 \x01(\x04R\x06leader\"\xb2\x01\n" +
+	"\vKeysRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\fR\x05after\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x1c\n" +
+	"\tseparator\x18\x04 \x01(\fR\tseparator\x12\x1a\n" +
+	"\brevision\x18\x05 \x01(\x03R\brevision\x12%\n" +
+	"\x0eskip_estimates\x18\x06 \x01(\bR\rskipEstimates\"\x8b\x01\n" +
+	"\fKeysResponse\x12-\n" +
+	"\bchildren\x18\x01 \x03(\v2\x11.pontoon.KeyChildR\bchildren\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\fR\x04next\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\x12\x1c\n" +
+	"\tseparator\x18\x05 \x01(\fR\tseparator\"s\n" +
+	"\bKeyChild\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1c\n" +
+	"\tdirectory\x18\x02 \x01(\bR\tdirectory\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12!\n" +
+	"\fmod_revision\x18\x04 \x01(\x03R\vmodRevision2;\n" +
 	"\x05Calls\x122\n" +
 	"\x05Carry\x12\x11.pontoon.Requests\x1a\x10.pontoon.Answers\"\x00(\x010\x01B-Z+github.com/pontoon-kv/pontoon/proto/callspbb\x06proto3"
 
@@ -456,27 +695,31 @@ func file_calls_proto_rawDescGZIP() []byte {
 	return file_calls_proto_rawDescData
 }
 
-var file_calls_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_calls_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_calls_proto_goTypes = []any{
-	(*Requests)(nil), // 0: pontoon.Requests
-	(*Request)(nil),  // 1: pontoon.Request
-	(*Field)(nil),    // 2: pontoon.Field
-	(*Answers)(nil),  // 3: pontoon.Answers
-	(*Answer)(nil),   // 4: pontoon.Answer
-	(*Range)(nil),    // 5: pontoon.Range
+	(*Requests)(nil),     // 0: pontoon.Requests
+	(*Request)(nil),      // 1: pontoon.Request
+	(*Field)(nil),        // 2: pontoon.Field
+	(*Answers)(nil),      // 3: pontoon.Answers
+	(*Answer)(nil),       // 4: pontoon.Answer
+	(*Range)(nil),        // 5: pontoon.Range
+	(*KeysRequest)(nil),  // 6: pontoon.KeysRequest
+	(*KeysResponse)(nil), // 7: pontoon.KeysResponse
+	(*KeyChild)(nil),     // 8: pontoon.KeyChild
 }
 var file_calls_proto_depIdxs = []int32{
 	1, // 0: pontoon.Requests.requests:type_name -> pontoon.Request
 	2, // 1: pontoon.Request.metadata:type_name -> pontoon.Field
 	4, // 2: pontoon.Answers.answers:type_name -> pontoon.Answer
 	5, // 3: pontoon.Answers.ranges:type_name -> pontoon.Range
-	0, // 4: pontoon.Calls.Carry:input_type -> pontoon.Requests
-	3, // 5: pontoon.Calls.Carry:output_type -> pontoon.Answers
-	5, // [5:6] is the sub-list for method output_type
-	4, // [4:5] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	8, // 4: pontoon.KeysResponse.children:type_name -> pontoon.KeyChild
+	0, // 5: pontoon.Calls.Carry:input_type -> pontoon.Requests
+	3, // 6: pontoon.Calls.Carry:output_type -> pontoon.Answers
+	6, // [6:7] is the sub-list for method output_type
+	5, // [5:6] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_calls_proto_init() }
@@ -490,7 +733,7 @@ func file_calls_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_calls_proto_rawDesc), len(file_calls_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2045,6 +2045,7 @@ type NodeStatusRequest struct {
 	Watchers      *ActivityRequest       `protobuf:"bytes,8,opt,name=watchers,proto3" json:"watchers,omitempty"`                               // then nothing else is asked for
 	Transactions  *ActivityRequest       `protobuf:"bytes,9,opt,name=transactions,proto3" json:"transactions,omitempty"`                       // then nothing else is asked for
 	Sizes         *SpanSizes             `protobuf:"bytes,20,opt,name=sizes,proto3" json:"sizes,omitempty"`                                    // then nothing else is asked for
+	RevisionAt    *RevisionAtRequest     `protobuf:"bytes,22,opt,name=revision_at,json=revisionAt,proto3" json:"revision_at,omitempty"`        // then nothing else is asked for
 	Log           *NodeLogRequest        `protobuf:"bytes,10,opt,name=log,proto3" json:"log,omitempty"`                                        // then nothing else is asked for
 	Debug         *NodeDebugRequest      `protobuf:"bytes,11,opt,name=debug,proto3" json:"debug,omitempty"`                                    // then nothing else is asked for
 	Collect       int64                  `protobuf:"varint,21,opt,name=collect,proto3" json:"collect,omitempty"`                               // remove the history below this floor; refused: some is left. Nothing else is asked for
@@ -2152,6 +2153,13 @@ func (x *NodeStatusRequest) GetTransactions() *ActivityRequest {
 func (x *NodeStatusRequest) GetSizes() *SpanSizes {
 	if x != nil {
 		return x.Sizes
+	}
+	return nil
+}
+
+func (x *NodeStatusRequest) GetRevisionAt() *RevisionAtRequest {
+	if x != nil {
+		return x.RevisionAt
 	}
 	return nil
 }
@@ -2288,6 +2296,7 @@ type NodeStatusResponse struct {
 	Watchers     *WatchersResponse      `protobuf:"bytes,9,opt,name=watchers,proto3" json:"watchers,omitempty"`
 	Transactions *TransactionsResponse  `protobuf:"bytes,10,opt,name=transactions,proto3" json:"transactions,omitempty"`
 	Sizes        *SpanSizes             `protobuf:"bytes,20,opt,name=sizes,proto3" json:"sizes,omitempty"`
+	RevisionAt   *RevisionAtResponse    `protobuf:"bytes,22,opt,name=revision_at,json=revisionAt,proto3" json:"revision_at,omitempty"` // its revision is 0 if the node has recorded none
 	Log          *NodeLogResponse       `protobuf:"bytes,11,opt,name=log,proto3" json:"log,omitempty"`
 	Debug        *NodeDebugResponse     `protobuf:"bytes,12,opt,name=debug,proto3" json:"debug,omitempty"`
 	Refused      string                 `protobuf:"bytes,13,opt,name=refused,proto3" json:"refused,omitempty"`                          // why the node does not do what log or debug asks for
@@ -2404,6 +2413,13 @@ func (x *NodeStatusResponse) GetTransactions() *TransactionsResponse {
 func (x *NodeStatusResponse) GetSizes() *SpanSizes {
 	if x != nil {
 		return x.Sizes
+	}
+	return nil
+}
+
+func (x *NodeStatusResponse) GetRevisionAt() *RevisionAtResponse {
+	if x != nil {
+		return x.RevisionAt
 	}
 	return nil
 }
@@ -2586,12 +2602,13 @@ func (x *SplitProposal) GetBySize() []byte {
 	return nil
 }
 
-// SpanSizes has spans of addressed keys. The answer has what each takes on the node's disk, about.
+// SpanSizes has spans of addressed keys. The response has the estimated size and number of the live keys in each.
 type SpanSizes struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Starts        [][]byte               `protobuf:"bytes,1,rep,name=starts,proto3" json:"starts,omitempty"`
 	Ends          [][]byte               `protobuf:"bytes,2,rep,name=ends,proto3" json:"ends,omitempty"`
 	Bytes         []int64                `protobuf:"varint,3,rep,packed,name=bytes,proto3" json:"bytes,omitempty"`
+	Keys          []int64                `protobuf:"varint,4,rep,packed,name=keys,proto3" json:"keys,omitempty"` // 0.9.0 omits it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2647,6 +2664,117 @@ func (x *SpanSizes) GetBytes() []int64 {
 	return nil
 }
 
+func (x *SpanSizes) GetKeys() []int64 {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+type RevisionAtRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TimeUnixNano  int64                  `protobuf:"varint,1,opt,name=time_unix_nano,json=timeUnixNano,proto3" json:"time_unix_nano,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevisionAtRequest) Reset() {
+	*x = RevisionAtRequest{}
+	mi := &file_admin_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevisionAtRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevisionAtRequest) ProtoMessage() {}
+
+func (x *RevisionAtRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevisionAtRequest.ProtoReflect.Descriptor instead.
+func (*RevisionAtRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *RevisionAtRequest) GetTimeUnixNano() int64 {
+	if x != nil {
+		return x.TimeUnixNano
+	}
+	return 0
+}
+
+type RevisionAtResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *EtcdHeader            `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`                               // it may have been compacted
+	TimeUnixNano  int64                  `protobuf:"varint,3,opt,name=time_unix_nano,json=timeUnixNano,proto3" json:"time_unix_nano,omitempty"` // when the revision was recorded; never after the requested time
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevisionAtResponse) Reset() {
+	*x = RevisionAtResponse{}
+	mi := &file_admin_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevisionAtResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevisionAtResponse) ProtoMessage() {}
+
+func (x *RevisionAtResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevisionAtResponse.ProtoReflect.Descriptor instead.
+func (*RevisionAtResponse) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *RevisionAtResponse) GetHeader() *EtcdHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *RevisionAtResponse) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *RevisionAtResponse) GetTimeUnixNano() int64 {
+	if x != nil {
+		return x.TimeUnixNano
+	}
+	return 0
+}
+
 type SnapshotSaveRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Resume         uint64                 `protobuf:"varint,1,opt,name=resume,proto3" json:"resume,omitempty"`                                         // the id of a snapshot that was cut off; 0: a new one
@@ -2661,7 +2789,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2673,7 +2801,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2686,7 +2814,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{33}
+	return file_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SnapshotSaveRequest) GetResume() uint64 {
@@ -2747,7 +2875,7 @@ type SnapshotSaveResponse struct {
 
 func (x *SnapshotSaveResponse) Reset() {
 	*x = SnapshotSaveResponse{}
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2759,7 +2887,7 @@ func (x *SnapshotSaveResponse) String() string {
 func (*SnapshotSaveResponse) ProtoMessage() {}
 
 func (x *SnapshotSaveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2772,7 +2900,7 @@ func (x *SnapshotSaveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{34}
+	return file_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SnapshotSaveResponse) GetReadBytes() int64 {
@@ -2836,7 +2964,7 @@ type SnapshotContents struct {
 
 func (x *SnapshotContents) Reset() {
 	*x = SnapshotContents{}
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2848,7 +2976,7 @@ func (x *SnapshotContents) String() string {
 func (*SnapshotContents) ProtoMessage() {}
 
 func (x *SnapshotContents) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2861,7 +2989,7 @@ func (x *SnapshotContents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotContents.ProtoReflect.Descriptor instead.
 func (*SnapshotContents) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{35}
+	return file_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SnapshotContents) GetKeys() int64 {
@@ -2889,7 +3017,7 @@ var File_admin_proto protoreflect.FileDescriptor
 
 const file_admin_proto_rawDesc = "" +
 	"\n" +
-	"\vadmin.proto\x12\tpontoonpb\x1a\x0eactivity.proto\x1a\n" +
+	"\vadmin.proto\x12\tpontoonpb\x1a\x0eactivity.proto\x1a\x11concurrency.proto\x1a\n" +
 	"heat.proto\x1a\x0eoverview.proto\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"#\n" +
 	"\rMemoryRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\"U\n" +
@@ -3059,7 +3187,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\r \x01(\x04R\tsizeBytes\x12\x12\n" +
 	"\x04keys\x18\x0e \x01(\x03R\x04keys\x12(\n" +
-	"\x04load\x18\x0f \x01(\v2\x14.pontoonpb.RangeLoadR\x04load\"\xc1\x05\n" +
+	"\x04load\x18\x0f \x01(\v2\x14.pontoonpb.RangeLoadR\x04load\"\x80\x06\n" +
 	"\x11NodeStatusRequest\x12\x16\n" +
 	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\x12\x1d\n" +
 	"\n" +
@@ -3071,7 +3199,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x04slow\x18\a \x01(\v2\x1a.pontoonpb.ActivityRequestR\x04slow\x126\n" +
 	"\bwatchers\x18\b \x01(\v2\x1a.pontoonpb.ActivityRequestR\bwatchers\x12>\n" +
 	"\ftransactions\x18\t \x01(\v2\x1a.pontoonpb.ActivityRequestR\ftransactions\x12*\n" +
-	"\x05sizes\x18\x14 \x01(\v2\x14.pontoonpb.SpanSizesR\x05sizes\x12+\n" +
+	"\x05sizes\x18\x14 \x01(\v2\x14.pontoonpb.SpanSizesR\x05sizes\x12=\n" +
+	"\vrevision_at\x18\x16 \x01(\v2\x1c.pontoonpb.RevisionAtRequestR\n" +
+	"revisionAt\x12+\n" +
 	"\x03log\x18\n" +
 	" \x01(\v2\x19.pontoonpb.NodeLogRequestR\x03log\x121\n" +
 	"\x05debug\x18\v \x01(\v2\x1b.pontoonpb.NodeDebugRequestR\x05debug\x12\x18\n" +
@@ -3085,7 +3215,7 @@ const file_admin_proto_rawDesc = "" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x14\n" +
-	"\x05fence\x18\x04 \x01(\bR\x05fenceJ\x04\b\x05\x10\x06\"\xd3\x06\n" +
+	"\x05fence\x18\x04 \x01(\bR\x05fenceJ\x04\b\x05\x10\x06\"\x93\a\n" +
 	"\x12NodeStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x124\n" +
 	"\breplicas\x18\x02 \x03(\v2\x18.pontoonpb.ReplicaStatusR\breplicas\x12*\n" +
@@ -3098,7 +3228,9 @@ const file_admin_proto_rawDesc = "" +
 	"\bwatchers\x18\t \x01(\v2\x1b.pontoonpb.WatchersResponseR\bwatchers\x12C\n" +
 	"\ftransactions\x18\n" +
 	" \x01(\v2\x1f.pontoonpb.TransactionsResponseR\ftransactions\x12*\n" +
-	"\x05sizes\x18\x14 \x01(\v2\x14.pontoonpb.SpanSizesR\x05sizes\x12,\n" +
+	"\x05sizes\x18\x14 \x01(\v2\x14.pontoonpb.SpanSizesR\x05sizes\x12>\n" +
+	"\vrevision_at\x18\x16 \x01(\v2\x1d.pontoonpb.RevisionAtResponseR\n" +
+	"revisionAt\x12,\n" +
 	"\x03log\x18\v \x01(\v2\x1a.pontoonpb.NodeLogResponseR\x03log\x122\n" +
 	"\x05debug\x18\f \x01(\v2\x1c.pontoonpb.NodeDebugResponseR\x05debug\x12\x18\n" +
 	"\arefused\x18\r \x01(\tR\arefused\x12\x1f\n" +
@@ -3116,11 +3248,18 @@ const file_admin_proto_rawDesc = "" +
 	"\brequests\x18\x01 \x01(\x01R\brequests\x12\x17\n" +
 	"\aby_load\x18\x02 \x01(\fR\x06byLoad\x12\x1a\n" +
 	"\bobstacle\x18\x03 \x01(\tR\bobstacle\x12\x17\n" +
-	"\aby_size\x18\x04 \x01(\fR\x06bySize\"M\n" +
+	"\aby_size\x18\x04 \x01(\fR\x06bySize\"a\n" +
 	"\tSpanSizes\x12\x16\n" +
 	"\x06starts\x18\x01 \x03(\fR\x06starts\x12\x12\n" +
 	"\x04ends\x18\x02 \x03(\fR\x04ends\x12\x14\n" +
-	"\x05bytes\x18\x03 \x03(\x03R\x05bytes\"\xc6\x01\n" +
+	"\x05bytes\x18\x03 \x03(\x03R\x05bytes\x12\x12\n" +
+	"\x04keys\x18\x04 \x03(\x03R\x04keys\"9\n" +
+	"\x11RevisionAtRequest\x12$\n" +
+	"\x0etime_unix_nano\x18\x01 \x01(\x03R\ftimeUnixNano\"\x85\x01\n" +
+	"\x12RevisionAtResponse\x12-\n" +
+	"\x06header\x18\x01 \x01(\v2\x15.pontoonpb.EtcdHeaderR\x06header\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12$\n" +
+	"\x0etime_unix_nano\x18\x03 \x01(\x03R\ftimeUnixNano\"\xc6\x01\n" +
 	"\x13SnapshotSaveRequest\x12\x16\n" +
 	"\x06resume\x18\x01 \x01(\x04R\x06resume\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12(\n" +
@@ -3143,7 +3282,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x06leases\x18\x02 \x01(\x03R\x06leases\x12\x1e\n" +
 	"\n" +
 	"namespaces\x18\x03 \x01(\x03R\n" +
-	"namespaces2\xc8\r\n" +
+	"namespaces2\x95\x0e\n" +
 	"\x05Admin\x12H\n" +
 	"\tRangeList\x12\x1b.pontoonpb.RangeListRequest\x1a\x1c.pontoonpb.RangeListResponse\"\x00\x12H\n" +
 	"\tRangeShow\x12\x1b.pontoonpb.RangeShowRequest\x1a\x1c.pontoonpb.RangeShowResponse\"\x00\x12L\n" +
@@ -3167,7 +3306,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x06Memory\x12\x18.pontoonpb.MemoryRequest\x1a\x19.pontoonpb.MemoryResponse\"\x00\x12E\n" +
 	"\bOverview\x12\x1a.pontoonpb.OverviewRequest\x1a\x1b.pontoonpb.OverviewResponse\"\x00\x12?\n" +
 	"\x06Ranges\x12\x18.pontoonpb.RangesRequest\x1a\x19.pontoonpb.RangesResponse\"\x00\x129\n" +
-	"\x04Keys\x12\x16.pontoonpb.KeysRequest\x1a\x17.pontoonpb.KeysResponse\"\x00\x129\n" +
+	"\x04Keys\x12\x16.pontoonpb.KeysRequest\x1a\x17.pontoonpb.KeysResponse\"\x00\x12K\n" +
+	"\n" +
+	"RevisionAt\x12\x1c.pontoonpb.RevisionAtRequest\x1a\x1d.pontoonpb.RevisionAtResponse\"\x00\x129\n" +
 	"\x04Heat\x12\x16.pontoonpb.HeatRequest\x1a\x17.pontoonpb.HeatResponse\"\x00\x12=\n" +
 	"\x04Slow\x12\x1a.pontoonpb.ActivityRequest\x1a\x17.pontoonpb.SlowResponse\"\x00\x12E\n" +
 	"\bWatchers\x12\x1a.pontoonpb.ActivityRequest\x1a\x1b.pontoonpb.WatchersResponse\"\x00\x12M\n" +
@@ -3188,7 +3329,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_admin_proto_goTypes = []any{
 	(RangeCheckResponse_Verdict)(0), // 0: pontoonpb.RangeCheckResponse.Verdict
 	(*MemoryRequest)(nil),           // 1: pontoonpb.MemoryRequest
@@ -3224,34 +3365,37 @@ var file_admin_proto_goTypes = []any{
 	(*NodeRoom)(nil),                // 31: pontoonpb.NodeRoom
 	(*SplitProposal)(nil),           // 32: pontoonpb.SplitProposal
 	(*SpanSizes)(nil),               // 33: pontoonpb.SpanSizes
-	(*SnapshotSaveRequest)(nil),     // 34: pontoonpb.SnapshotSaveRequest
-	(*SnapshotSaveResponse)(nil),    // 35: pontoonpb.SnapshotSaveResponse
-	(*SnapshotContents)(nil),        // 36: pontoonpb.SnapshotContents
-	(*Descriptor)(nil),              // 37: pontoonpb.Descriptor
-	(*SettingRecord)(nil),           // 38: pontoonpb.SettingRecord
-	(*HeatRequest)(nil),             // 39: pontoonpb.HeatRequest
-	(*ActivityRequest)(nil),         // 40: pontoonpb.ActivityRequest
-	(*NodeLogRequest)(nil),          // 41: pontoonpb.NodeLogRequest
-	(*NodeDebugRequest)(nil),        // 42: pontoonpb.NodeDebugRequest
-	(*HeatNode)(nil),                // 43: pontoonpb.HeatNode
-	(*SlowResponse)(nil),            // 44: pontoonpb.SlowResponse
-	(*WatchersResponse)(nil),        // 45: pontoonpb.WatchersResponse
-	(*TransactionsResponse)(nil),    // 46: pontoonpb.TransactionsResponse
-	(*NodeLogResponse)(nil),         // 47: pontoonpb.NodeLogResponse
-	(*NodeDebugResponse)(nil),       // 48: pontoonpb.NodeDebugResponse
-	(*UserUsageResponse)(nil),       // 49: pontoonpb.UserUsageResponse
-	(*PlanQuery)(nil),               // 50: pontoonpb.PlanQuery
-	(*SetNodeState)(nil),            // 51: pontoonpb.SetNodeState
-	(*EndJob)(nil),                  // 52: pontoonpb.EndJob
-	(*FinishUpgrade)(nil),           // 53: pontoonpb.FinishUpgrade
-	(*OverviewRequest)(nil),         // 54: pontoonpb.OverviewRequest
-	(*RangesRequest)(nil),           // 55: pontoonpb.RangesRequest
-	(*KeysRequest)(nil),             // 56: pontoonpb.KeysRequest
-	(*PlanReply)(nil),               // 57: pontoonpb.PlanReply
-	(*OverviewResponse)(nil),        // 58: pontoonpb.OverviewResponse
-	(*RangesResponse)(nil),          // 59: pontoonpb.RangesResponse
-	(*KeysResponse)(nil),            // 60: pontoonpb.KeysResponse
-	(*HeatResponse)(nil),            // 61: pontoonpb.HeatResponse
+	(*RevisionAtRequest)(nil),       // 34: pontoonpb.RevisionAtRequest
+	(*RevisionAtResponse)(nil),      // 35: pontoonpb.RevisionAtResponse
+	(*SnapshotSaveRequest)(nil),     // 36: pontoonpb.SnapshotSaveRequest
+	(*SnapshotSaveResponse)(nil),    // 37: pontoonpb.SnapshotSaveResponse
+	(*SnapshotContents)(nil),        // 38: pontoonpb.SnapshotContents
+	(*Descriptor)(nil),              // 39: pontoonpb.Descriptor
+	(*SettingRecord)(nil),           // 40: pontoonpb.SettingRecord
+	(*HeatRequest)(nil),             // 41: pontoonpb.HeatRequest
+	(*ActivityRequest)(nil),         // 42: pontoonpb.ActivityRequest
+	(*NodeLogRequest)(nil),          // 43: pontoonpb.NodeLogRequest
+	(*NodeDebugRequest)(nil),        // 44: pontoonpb.NodeDebugRequest
+	(*HeatNode)(nil),                // 45: pontoonpb.HeatNode
+	(*SlowResponse)(nil),            // 46: pontoonpb.SlowResponse
+	(*WatchersResponse)(nil),        // 47: pontoonpb.WatchersResponse
+	(*TransactionsResponse)(nil),    // 48: pontoonpb.TransactionsResponse
+	(*NodeLogResponse)(nil),         // 49: pontoonpb.NodeLogResponse
+	(*NodeDebugResponse)(nil),       // 50: pontoonpb.NodeDebugResponse
+	(*UserUsageResponse)(nil),       // 51: pontoonpb.UserUsageResponse
+	(*EtcdHeader)(nil),              // 52: pontoonpb.EtcdHeader
+	(*PlanQuery)(nil),               // 53: pontoonpb.PlanQuery
+	(*SetNodeState)(nil),            // 54: pontoonpb.SetNodeState
+	(*EndJob)(nil),                  // 55: pontoonpb.EndJob
+	(*FinishUpgrade)(nil),           // 56: pontoonpb.FinishUpgrade
+	(*OverviewRequest)(nil),         // 57: pontoonpb.OverviewRequest
+	(*RangesRequest)(nil),           // 58: pontoonpb.RangesRequest
+	(*KeysRequest)(nil),             // 59: pontoonpb.KeysRequest
+	(*PlanReply)(nil),               // 60: pontoonpb.PlanReply
+	(*OverviewResponse)(nil),        // 61: pontoonpb.OverviewResponse
+	(*RangesResponse)(nil),          // 62: pontoonpb.RangesResponse
+	(*KeysResponse)(nil),            // 63: pontoonpb.KeysResponse
+	(*HeatResponse)(nil),            // 64: pontoonpb.HeatResponse
 }
 var file_admin_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.MemoryResponse.nodes:type_name -> pontoonpb.NodeMemory
@@ -3259,99 +3403,104 @@ var file_admin_proto_depIdxs = []int32{
 	6,  // 2: pontoonpb.NodeMemory.lists:type_name -> pontoonpb.MemoryFlow
 	7,  // 3: pontoonpb.NodeMemory.clients:type_name -> pontoonpb.MemoryClient
 	4,  // 4: pontoonpb.NodeMemory.process:type_name -> pontoonpb.ProcessUsage
-	37, // 5: pontoonpb.RangeChangeResponse.before:type_name -> pontoonpb.Descriptor
-	37, // 6: pontoonpb.RangeChangeResponse.after:type_name -> pontoonpb.Descriptor
-	37, // 7: pontoonpb.RangeCheckResponse.range:type_name -> pontoonpb.Descriptor
+	39, // 5: pontoonpb.RangeChangeResponse.before:type_name -> pontoonpb.Descriptor
+	39, // 6: pontoonpb.RangeChangeResponse.after:type_name -> pontoonpb.Descriptor
+	39, // 7: pontoonpb.RangeCheckResponse.range:type_name -> pontoonpb.Descriptor
 	17, // 8: pontoonpb.RangeCheckResponse.replicas:type_name -> pontoonpb.ReplicaHash
 	0,  // 9: pontoonpb.RangeCheckResponse.verdict:type_name -> pontoonpb.RangeCheckResponse.Verdict
-	38, // 10: pontoonpb.SettingsResponse.settings:type_name -> pontoonpb.SettingRecord
+	40, // 10: pontoonpb.SettingsResponse.settings:type_name -> pontoonpb.SettingRecord
 	25, // 11: pontoonpb.RangeListResponse.ranges:type_name -> pontoonpb.RangeInfo
 	25, // 12: pontoonpb.RangeShowResponse.range:type_name -> pontoonpb.RangeInfo
-	37, // 13: pontoonpb.RangeInfo.range:type_name -> pontoonpb.Descriptor
+	39, // 13: pontoonpb.RangeInfo.range:type_name -> pontoonpb.Descriptor
 	26, // 14: pontoonpb.RangeInfo.load:type_name -> pontoonpb.RangeLoad
 	27, // 15: pontoonpb.RangeInfo.replicas:type_name -> pontoonpb.ReplicaStatus
-	37, // 16: pontoonpb.ReplicaStatus.range:type_name -> pontoonpb.Descriptor
+	39, // 16: pontoonpb.ReplicaStatus.range:type_name -> pontoonpb.Descriptor
 	26, // 17: pontoonpb.ReplicaStatus.load:type_name -> pontoonpb.RangeLoad
 	29, // 18: pontoonpb.NodeStatusRequest.hash:type_name -> pontoonpb.HashQuery
 	8,  // 19: pontoonpb.NodeStatusRequest.audit:type_name -> pontoonpb.AuditRequest
-	39, // 20: pontoonpb.NodeStatusRequest.heat:type_name -> pontoonpb.HeatRequest
-	40, // 21: pontoonpb.NodeStatusRequest.slow:type_name -> pontoonpb.ActivityRequest
-	40, // 22: pontoonpb.NodeStatusRequest.watchers:type_name -> pontoonpb.ActivityRequest
-	40, // 23: pontoonpb.NodeStatusRequest.transactions:type_name -> pontoonpb.ActivityRequest
+	41, // 20: pontoonpb.NodeStatusRequest.heat:type_name -> pontoonpb.HeatRequest
+	42, // 21: pontoonpb.NodeStatusRequest.slow:type_name -> pontoonpb.ActivityRequest
+	42, // 22: pontoonpb.NodeStatusRequest.watchers:type_name -> pontoonpb.ActivityRequest
+	42, // 23: pontoonpb.NodeStatusRequest.transactions:type_name -> pontoonpb.ActivityRequest
 	33, // 24: pontoonpb.NodeStatusRequest.sizes:type_name -> pontoonpb.SpanSizes
-	41, // 25: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
-	42, // 26: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
-	40, // 27: pontoonpb.NodeStatusRequest.users:type_name -> pontoonpb.ActivityRequest
-	27, // 28: pontoonpb.NodeStatusResponse.replicas:type_name -> pontoonpb.ReplicaStatus
-	17, // 29: pontoonpb.NodeStatusResponse.hash:type_name -> pontoonpb.ReplicaHash
-	9,  // 30: pontoonpb.NodeStatusResponse.audit:type_name -> pontoonpb.AuditResponse
-	3,  // 31: pontoonpb.NodeStatusResponse.memory:type_name -> pontoonpb.NodeMemory
-	43, // 32: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
-	44, // 33: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
-	45, // 34: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
-	46, // 35: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
-	33, // 36: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
-	47, // 37: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
-	48, // 38: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
-	49, // 39: pontoonpb.NodeStatusResponse.users:type_name -> pontoonpb.UserUsageResponse
-	32, // 40: pontoonpb.NodeStatusResponse.split:type_name -> pontoonpb.SplitProposal
-	31, // 41: pontoonpb.NodeStatusResponse.room:type_name -> pontoonpb.NodeRoom
-	36, // 42: pontoonpb.SnapshotSaveResponse.contents:type_name -> pontoonpb.SnapshotContents
-	21, // 43: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
-	23, // 44: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
-	10, // 45: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
-	11, // 46: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
-	12, // 47: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
-	13, // 48: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
-	15, // 49: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
-	34, // 50: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
-	50, // 51: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
-	51, // 52: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
-	52, // 53: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
-	19, // 54: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
-	38, // 55: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
-	53, // 56: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
-	8,  // 57: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
-	1,  // 58: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
-	54, // 59: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
-	55, // 60: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
-	56, // 61: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
-	39, // 62: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
-	40, // 63: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
-	40, // 64: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
-	40, // 65: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
-	41, // 66: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
-	42, // 67: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
-	22, // 68: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
-	24, // 69: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
-	14, // 70: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
-	14, // 71: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
-	14, // 72: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
-	14, // 73: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
-	16, // 74: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
-	35, // 75: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
-	57, // 76: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
-	18, // 77: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
-	18, // 78: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
-	20, // 79: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
-	18, // 80: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
-	18, // 81: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
-	9,  // 82: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
-	2,  // 83: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
-	58, // 84: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
-	59, // 85: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
-	60, // 86: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
-	61, // 87: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
-	44, // 88: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
-	45, // 89: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
-	46, // 90: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
-	47, // 91: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
-	48, // 92: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
-	68, // [68:93] is the sub-list for method output_type
-	43, // [43:68] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	34, // 25: pontoonpb.NodeStatusRequest.revision_at:type_name -> pontoonpb.RevisionAtRequest
+	43, // 26: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
+	44, // 27: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
+	42, // 28: pontoonpb.NodeStatusRequest.users:type_name -> pontoonpb.ActivityRequest
+	27, // 29: pontoonpb.NodeStatusResponse.replicas:type_name -> pontoonpb.ReplicaStatus
+	17, // 30: pontoonpb.NodeStatusResponse.hash:type_name -> pontoonpb.ReplicaHash
+	9,  // 31: pontoonpb.NodeStatusResponse.audit:type_name -> pontoonpb.AuditResponse
+	3,  // 32: pontoonpb.NodeStatusResponse.memory:type_name -> pontoonpb.NodeMemory
+	45, // 33: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
+	46, // 34: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
+	47, // 35: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
+	48, // 36: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
+	33, // 37: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
+	35, // 38: pontoonpb.NodeStatusResponse.revision_at:type_name -> pontoonpb.RevisionAtResponse
+	49, // 39: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
+	50, // 40: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
+	51, // 41: pontoonpb.NodeStatusResponse.users:type_name -> pontoonpb.UserUsageResponse
+	32, // 42: pontoonpb.NodeStatusResponse.split:type_name -> pontoonpb.SplitProposal
+	31, // 43: pontoonpb.NodeStatusResponse.room:type_name -> pontoonpb.NodeRoom
+	52, // 44: pontoonpb.RevisionAtResponse.header:type_name -> pontoonpb.EtcdHeader
+	38, // 45: pontoonpb.SnapshotSaveResponse.contents:type_name -> pontoonpb.SnapshotContents
+	21, // 46: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
+	23, // 47: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
+	10, // 48: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
+	11, // 49: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
+	12, // 50: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
+	13, // 51: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
+	15, // 52: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
+	36, // 53: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
+	53, // 54: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
+	54, // 55: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
+	55, // 56: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
+	19, // 57: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
+	40, // 58: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
+	56, // 59: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
+	8,  // 60: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
+	1,  // 61: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
+	57, // 62: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
+	58, // 63: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
+	59, // 64: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
+	34, // 65: pontoonpb.Admin.RevisionAt:input_type -> pontoonpb.RevisionAtRequest
+	41, // 66: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
+	42, // 67: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
+	42, // 68: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
+	42, // 69: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
+	43, // 70: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
+	44, // 71: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
+	22, // 72: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
+	24, // 73: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
+	14, // 74: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
+	14, // 75: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
+	14, // 76: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
+	14, // 77: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
+	16, // 78: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
+	37, // 79: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
+	60, // 80: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
+	18, // 81: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
+	18, // 82: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
+	20, // 83: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
+	18, // 84: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
+	18, // 85: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
+	9,  // 86: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
+	2,  // 87: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
+	61, // 88: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
+	62, // 89: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
+	63, // 90: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
+	35, // 91: pontoonpb.Admin.RevisionAt:output_type -> pontoonpb.RevisionAtResponse
+	64, // 92: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
+	46, // 93: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
+	47, // 94: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
+	48, // 95: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
+	49, // 96: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
+	50, // 97: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
+	72, // [72:98] is the sub-list for method output_type
+	46, // [46:72] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -3360,6 +3509,7 @@ func file_admin_proto_init() {
 		return
 	}
 	file_activity_proto_init()
+	file_concurrency_proto_init()
 	file_heat_proto_init()
 	file_overview_proto_init()
 	file_placement_proto_init()
@@ -3370,7 +3520,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   36,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

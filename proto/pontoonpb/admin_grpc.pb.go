@@ -40,6 +40,7 @@ const (
 	Admin_Overview_FullMethodName      = "/pontoonpb.Admin/Overview"
 	Admin_Ranges_FullMethodName        = "/pontoonpb.Admin/Ranges"
 	Admin_Keys_FullMethodName          = "/pontoonpb.Admin/Keys"
+	Admin_RevisionAt_FullMethodName    = "/pontoonpb.Admin/RevisionAt"
 	Admin_Heat_FullMethodName          = "/pontoonpb.Admin/Heat"
 	Admin_Slow_FullMethodName          = "/pontoonpb.Admin/Slow"
 	Admin_Watchers_FullMethodName      = "/pontoonpb.Admin/Watchers"
@@ -92,8 +93,10 @@ type AdminClient interface {
 	Overview(ctx context.Context, in *OverviewRequest, opts ...grpc.CallOption) (*OverviewResponse, error)
 	// Ranges searches the directory of ranges, without contacting their nodes.
 	Ranges(ctx context.Context, in *RangesRequest, opts ...grpc.CallOption) (*RangesResponse, error)
-	// Keys lists the children of a key prefix, where "/" separates the levels.
+	// Keys lists the keys and directories directly under a prefix, at one revision.
 	Keys(ctx context.Context, in *KeysRequest, opts ...grpc.CallOption) (*KeysResponse, error)
+	// RevisionAt returns the last revision that a node recorded at or before a time.
+	RevisionAt(ctx context.Context, in *RevisionAtRequest, opts ...grpc.CallOption) (*RevisionAtResponse, error)
 	// Heat returns the load on the keyspace over time.
 	Heat(ctx context.Context, in *HeatRequest, opts ...grpc.CallOption) (*HeatResponse, error)
 	// Slow returns the recent slow requests of all nodes.
@@ -315,6 +318,16 @@ func (c *adminClient) Keys(ctx context.Context, in *KeysRequest, opts ...grpc.Ca
 	return out, nil
 }
 
+func (c *adminClient) RevisionAt(ctx context.Context, in *RevisionAtRequest, opts ...grpc.CallOption) (*RevisionAtResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RevisionAtResponse)
+	err := c.cc.Invoke(ctx, Admin_RevisionAt_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) Heat(ctx context.Context, in *HeatRequest, opts ...grpc.CallOption) (*HeatResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HeatResponse)
@@ -419,8 +432,10 @@ type AdminServer interface {
 	Overview(context.Context, *OverviewRequest) (*OverviewResponse, error)
 	// Ranges searches the directory of ranges, without contacting their nodes.
 	Ranges(context.Context, *RangesRequest) (*RangesResponse, error)
-	// Keys lists the children of a key prefix, where "/" separates the levels.
+	// Keys lists the keys and directories directly under a prefix, at one revision.
 	Keys(context.Context, *KeysRequest) (*KeysResponse, error)
+	// RevisionAt returns the last revision that a node recorded at or before a time.
+	RevisionAt(context.Context, *RevisionAtRequest) (*RevisionAtResponse, error)
 	// Heat returns the load on the keyspace over time.
 	Heat(context.Context, *HeatRequest) (*HeatResponse, error)
 	// Slow returns the recent slow requests of all nodes.
@@ -499,6 +514,9 @@ func (UnimplementedAdminServer) Ranges(context.Context, *RangesRequest) (*Ranges
 }
 func (UnimplementedAdminServer) Keys(context.Context, *KeysRequest) (*KeysResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Keys not implemented")
+}
+func (UnimplementedAdminServer) RevisionAt(context.Context, *RevisionAtRequest) (*RevisionAtResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RevisionAt not implemented")
 }
 func (UnimplementedAdminServer) Heat(context.Context, *HeatRequest) (*HeatResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Heat not implemented")
@@ -874,6 +892,24 @@ func _Admin_Keys_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_RevisionAt_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RevisionAtRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RevisionAt(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RevisionAt_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RevisionAt(ctx, req.(*RevisionAtRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_Heat_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(HeatRequest)
 	if err := dec(in); err != nil {
@@ -1060,6 +1096,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Keys",
 			Handler:    _Admin_Keys_Handler,
+		},
+		{
+			MethodName: "RevisionAt",
+			Handler:    _Admin_RevisionAt_Handler,
 		},
 		{
 			MethodName: "Heat",

@@ -1466,12 +1466,16 @@ func (x *RangeRow) GetCost() float64 {
 	return 0
 }
 
-// KeysRequest asks for a level of the tree that "/" makes of keys.
+// KeysRequest asks for one level of the tree that a separator makes of keys. Package callspb repeats the fields that
+// package client uses.
 type KeysRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	After         []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`  // KeysResponse.next of the page before
-	Limit         uint32                 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"` // 100 if 0, at most 500
+	After         []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`         // KeysResponse.next of the page before
+	Limit         uint32                 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`        // 100 if 0, at most 500
+	Separator     []byte                 `protobuf:"bytes,4,opt,name=separator,proto3" json:"separator,omitempty"` // empty: "/", except directly after the prefix
+	Revision      int64                  `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`  // 0: the current one
+	SkipEstimates bool                   `protobuf:"varint,6,opt,name=skip_estimates,json=skipEstimates,proto3" json:"skip_estimates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1527,12 +1531,36 @@ func (x *KeysRequest) GetLimit() uint32 {
 	return 0
 }
 
+func (x *KeysRequest) GetSeparator() []byte {
+	if x != nil {
+		return x.Separator
+	}
+	return nil
+}
+
+func (x *KeysRequest) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *KeysRequest) GetSkipEstimates() bool {
+	if x != nil {
+		return x.SkipEstimates
+	}
+	return false
+}
+
 type KeysResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Children      []*KeyChild            `protobuf:"bytes,1,rep,name=children,proto3" json:"children,omitempty"`
-	Next          []byte                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`    // empty: that is all
-	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"` // below the prefix, estimated
-	Revision      int64                  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	Next          []byte                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`            // empty: that is all
+	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`         // below the prefix, estimated
+	Revision      int64                  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`   // at which the children were read
+	Separator     []byte                 `protobuf:"bytes,5,opt,name=separator,proto3" json:"separator,omitempty"`  // of the request; 0.9.0 omits it, and ignores the request's separator and revision
+	Keys          int64                  `protobuf:"varint,6,opt,name=keys,proto3" json:"keys,omitempty"`           // below the prefix, estimated
+	Estimated     bool                   `protobuf:"varint,7,opt,name=estimated,proto3" json:"estimated,omitempty"` // the estimates cover all ranges; otherwise they are too low
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1595,12 +1623,34 @@ func (x *KeysResponse) GetRevision() int64 {
 	return 0
 }
 
+func (x *KeysResponse) GetSeparator() []byte {
+	if x != nil {
+		return x.Separator
+	}
+	return nil
+}
+
+func (x *KeysResponse) GetKeys() int64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *KeysResponse) GetEstimated() bool {
+	if x != nil {
+		return x.Estimated
+	}
+	return false
+}
+
 type KeyChild struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // with the prefix; a directory ends in "/"
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // with the prefix; a directory ends in the separator
 	Directory     bool                   `protobuf:"varint,2,opt,name=directory,proto3" json:"directory,omitempty"`
 	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`                                // of a key: its value; of a directory: estimated
 	ModRevision   int64                  `protobuf:"varint,4,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"` // of a key
+	Keys          int64                  `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`                                  // of a directory: estimated
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1659,6 +1709,13 @@ func (x *KeyChild) GetBytes() int64 {
 func (x *KeyChild) GetModRevision() int64 {
 	if x != nil {
 		return x.ModRevision
+	}
+	return 0
+}
+
+func (x *KeyChild) GetKeys() int64 {
+	if x != nil {
+		return x.Keys
 	}
 	return 0
 }
@@ -1805,21 +1862,28 @@ const file_overview_proto_rawDesc = "" +
 	"\x04what\x18\x06 \x01(\tR\x04what\x12\x18\n" +
 	"\aproblem\x18\a \x01(\tR\aproblem\x12\x14\n" +
 	"\x05doing\x18\b \x01(\tR\x05doing\x12\x12\n" +
-	"\x04cost\x18\t \x01(\x01R\x04cost\"Q\n" +
+	"\x04cost\x18\t \x01(\x01R\x04cost\"\xb2\x01\n" +
 	"\vKeysRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\fR\x05after\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\rR\x05limit\"\x85\x01\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x1c\n" +
+	"\tseparator\x18\x04 \x01(\fR\tseparator\x12\x1a\n" +
+	"\brevision\x18\x05 \x01(\x03R\brevision\x12%\n" +
+	"\x0eskip_estimates\x18\x06 \x01(\bR\rskipEstimates\"\xd5\x01\n" +
 	"\fKeysResponse\x12/\n" +
 	"\bchildren\x18\x01 \x03(\v2\x13.pontoonpb.KeyChildR\bchildren\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\"s\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\x12\x1c\n" +
+	"\tseparator\x18\x05 \x01(\fR\tseparator\x12\x12\n" +
+	"\x04keys\x18\x06 \x01(\x03R\x04keys\x12\x1c\n" +
+	"\testimated\x18\a \x01(\bR\testimated\"\x87\x01\n" +
 	"\bKeyChild\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1c\n" +
 	"\tdirectory\x18\x02 \x01(\bR\tdirectory\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12!\n" +
-	"\fmod_revision\x18\x04 \x01(\x03R\vmodRevisionB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
+	"\fmod_revision\x18\x04 \x01(\x03R\vmodRevision\x12\x12\n" +
+	"\x04keys\x18\x05 \x01(\x03R\x04keysB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
 var (
 	file_overview_proto_rawDescOnce sync.Once

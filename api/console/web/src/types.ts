@@ -199,6 +199,7 @@ export interface KeyChild {
   directory?: boolean
   bytes?: string
   mod_revision?: string
+  keys?: string
 }
 
 export interface KeysResponse {
@@ -206,6 +207,9 @@ export interface KeysResponse {
   next?: string
   bytes?: string
   revision?: string
+  separator?: string
+  keys?: string
+  estimated?: boolean
 }
 
 export interface LeaderState {
