@@ -103,6 +103,8 @@ type Store interface {
 	SpanBytes(ids.Span) int64
 	// MeasureSpan is SpanBytes, but reads a small span to get its exact size.
 	MeasureSpan(ids.Span) int64
+	// RevisionAt returns the last revision that the node has recorded at or before a time, and when it did; 0: none.
+	RevisionAt(time.Time) (ids.Revision, time.Time)
 	// Compact releases the disk space that can be released, and returns when that is done (etcd's
 	// Defragment).
 	Compact(ctx context.Context) error

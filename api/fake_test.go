@@ -282,6 +282,8 @@ func (fakeStore) SizeLimit() int64              { return 0 }
 func (fakeStore) SpanBytes(ids.Span) int64      { return 0 }
 func (fakeStore) MeasureSpan(ids.Span) int64    { return 0 }
 
+func (fakeStore) RevisionAt(time.Time) (ids.Revision, time.Time) { return 0, time.Time{} }
+
 var errFake = status.Error(codes.Unimplemented, "fake: not implemented")
 
 type fakeDirectory struct{ *clienttest.Cluster }

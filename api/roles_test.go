@@ -15,6 +15,8 @@ import (
 // leastRole names, for each of Pontoon's own methods, the least role that may call it. Document a new one in
 // docs/deploy/security.md.
 var leastRole = map[string][]string{
+	// These reveal only revisions.
+	"any user": {"Admin/RevisionAt"},
 	// These change nothing, and the guard removes all keys from their responses.
 	auth.ViewerRole: {
 		"Admin/Overview", "Admin/Plan", "Admin/Ranges", "Admin/RangeList", "Admin/RangeShow", "Admin/Settings", "Admin/Memory",
@@ -68,6 +70,10 @@ func TestBuiltInRoles(t *testing.T) {
 		}
 		ours, needsRole := strings.HasPrefix(m.name, "/pontoonpb."), denied("nobody")
 		switch {
+		case slices.Contains(leastRole["any user"], name):
+			if anonymous := m.call(t.Context(), g.conn, req); needsRole || !strings.Contains(fmt.Sprint(anonymous), "user name is empty") {
+				t.Errorf("%s should need a user, but no role: without a user, it returns %v", name, anonymous)
+			}
 		case ours && !operatorMay && !slices.Contains(leastRole["root"], name):
 			t.Errorf("%s is not in leastRole: decide which role may call it", name)
 		case ours && !needsRole:

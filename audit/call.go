@@ -118,6 +118,7 @@ var levels = map[string]Level{
 	"Admin/Overview":     Off,
 	"Admin/Ranges":       Off,
 	"Admin/Keys":         Off,
+	"Admin/RevisionAt":   Off,
 	"Admin/Heat":         Off,
 	"Admin/Slow":         Off,
 	"Admin/Watchers":     Off,

@@ -10,7 +10,7 @@
 //	nodestate.go drains and removes nodes, if the verdict of package nodechange allows it
 //	check.go     the consistency check; hashes.go polls the replicas
 //	collect.go   physical compaction
-//	activity.go  slow requests, watchers and transactions; audit, heat, keys, memory and process are alike
+//	activity.go  slow requests, watchers and transactions; audit, heat, keys, memory, process and revisionat are alike
 //
 // The tests that need a cluster are in package api.
 package admin

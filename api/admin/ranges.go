@@ -280,6 +280,9 @@ func (s *Service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 	case req.Sizes != nil:
 		resp.Sizes = s.local.sizes(req.Sizes)
 		return resp
+	case req.RevisionAt != nil:
+		resp.RevisionAt = s.nodeRevisionAt(req.RevisionAt)
+		return resp
 	case req.Heat != nil:
 		resp.Heat = s.nodeHeat(ctx, req.Heat)
 		return resp

@@ -72,6 +72,8 @@ type Deps struct {
 	Splits    Splits
 	SpanBytes func(ids.Span) int64 // estimates a part of a local range
 
+	// RevisionAt is that of api.Store.
+	RevisionAt func(time.Time) (ids.Revision, time.Time)
 	// Header makes the header of a response.
 	Header func() *pb.ResponseHeader
 	// ClusterError returns the client's error for an error of Cluster or Directory.

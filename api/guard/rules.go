@@ -118,7 +118,8 @@ var rules = map[string]*Rule{
 	pontoonpb.Admin_Memory_FullMethodName:        {viewer, nil},
 	pontoonpb.Admin_Overview_FullMethodName:      {viewer, nil},
 	pontoonpb.Admin_Ranges_FullMethodName:        {viewer, nil},
-	pontoonpb.Admin_Keys_FullMethodName:          {request, nil}, // needs read permission for the keys that it lists
+	pontoonpb.Admin_Keys_FullMethodName:          {request, nil},  // needs read permission for the keys that it lists
+	pontoonpb.Admin_RevisionAt_FullMethodName:    {identity, nil}, // every response header has a revision anyway
 	pontoonpb.Admin_Heat_FullMethodName:          {operator, nil},
 	pontoonpb.Admin_Slow_FullMethodName:          {operator, nil},
 	pontoonpb.Admin_Watchers_FullMethodName:      {operator, nil},

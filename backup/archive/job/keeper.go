@@ -104,7 +104,8 @@ func (k *Keeper) Run(ctx context.Context) {
 func (k *Keeper) now() time.Time { return k.cfg.Backup.Wall.Now() }
 
 func (k *Keeper) tick(ctx context.Context) {
-	k.moments.look(k.now(), k.cfg.Current())
+	current := k.cfg.Current() // before the clock is read, so that the revision is never newer than its time
+	k.moments.look(k.now(), current)
 	// This precedes reading the settings, which therefore include the result of each finished attempt.
 	for _, l := range k.locations {
 		l.reap()

@@ -57,6 +57,19 @@ func (m *moments) after(r ids.Revision) []archive.Moment {
 	return slices.Clone(m.list[i:])
 }
 
+// MomentAt returns the last moment that this node has recorded at or before a time, or the zero Moment.
+func (k *Keeper) MomentAt(t time.Time) (last archive.Moment) {
+	k.moments.mu.Lock()
+	defer k.moments.mu.Unlock()
+	for _, m := range k.moments.list {
+		if m.Time.After(t) {
+			break // if a later revision has an earlier time, a clock was set back
+		}
+		last = m
+	}
+	return last
+}
+
 // NodeValues is a node's own durable metadata.
 type NodeValues interface {
 	GetNodeValue(name string) (value []byte, ok bool, err error)
@@ -81,7 +94,8 @@ func (k *Keeper) PersistMoments(ctx context.Context, disk NodeValues) {
 	}
 	k.moments.prepend(slices.Concat(decodeMoments(all), decodeMoments(recent)))
 	var whole, saved ids.Revision // the last revisions in momentsName, and in either value
-	for clock.Rest(ctx, momentEvery) {
+	for running := true; running; {
+		running = clock.Rest(ctx, momentEvery) // a node that stops saves once more
 		name, list := recentName, k.moments.after(whole)
 		if len(list) == 0 || list[len(list)-1].Revision == saved {
 			continue

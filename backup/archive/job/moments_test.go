@@ -46,6 +46,32 @@ func TestMomentsSurviveRestarts(t *testing.T) {
 	})
 }
 
+func TestMomentIsSavedAtStop(t *testing.T) {
+	disk, now := nodeValues{}, time.Now()
+	stopped, stop := context.WithCancel(t.Context())
+	stop()
+	before, after := New(Config{Logger: zap.NewNop()}), New(Config{Logger: zap.NewNop()})
+	before.moments.look(now, 7)
+	before.PersistMoments(stopped, disk)
+	after.PersistMoments(stopped, disk)
+	if got := after.MomentAt(now); got.Revision != 7 {
+		t.Errorf("after a restart, the moment is %v", got)
+	}
+}
+
+func TestMomentAtIsNeverLater(t *testing.T) {
+	k := New(Config{Logger: zap.NewNop()})
+	// The clock is set back before the last revision.
+	for i, second := range []int64{100, 200, 300, 150} {
+		k.moments.look(time.Unix(second, 0), ids.Revision(i+1))
+	}
+	for second, want := range map[int64]ids.Revision{99: 0, 100: 1, 199: 1, 200: 2, 299: 2, 400: 4} {
+		if got := k.MomentAt(time.Unix(second, 0)); got.Revision != want {
+			t.Errorf("at second %d: revision %d, want %d", second, got.Revision, want)
+		}
+	}
+}
+
 // TestOldMomentsAreThinned covers backups that are more than a day apart.
 func TestOldMomentsAreThinned(t *testing.T) {
 	var m moments

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
@@ -176,6 +177,11 @@ func (s store) MeasureSpan(span ids.Span) (total int64) {
 		return max(total, s.SpanBytes(span))
 	}
 	return total
+}
+
+func (s store) RevisionAt(t time.Time) (ids.Revision, time.Time) {
+	moment := s.n.frontend.pieces.keeper.MomentAt(t)
+	return moment.Revision, moment.Time
 }
 
 func (s store) Compact(ctx context.Context) error { return s.n.agent.Compact(ctx) }

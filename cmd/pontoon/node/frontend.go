@@ -138,8 +138,8 @@ func (n *Node) openFrontend() (err error) {
 	n.users.Replaced = f.hub.PermissionsChanged
 	n.ranges.SetTransactions(f.txns)
 	n.ranges.SetLeases(f.leases)
-	f.handlePeers()
 	f.pieces, f.compactor = f.openArchiver(), f.newCompactor()
+	f.handlePeers()
 	return nil
 }
 

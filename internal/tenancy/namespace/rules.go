@@ -59,7 +59,8 @@ var rules = map[string]Rule{
 	healthpb.Health_List_FullMethodName:  Unchanged,
 	healthpb.Health_Watch_FullMethodName: Unchanged,
 
-	pb.Maintenance_Snapshot_FullMethodName: Unchanged, // exports the namespace of its caller
+	pb.Maintenance_Snapshot_FullMethodName:    Unchanged, // exports the namespace of its caller
+	pontoonpb.Admin_RevisionAt_FullMethodName: Unchanged, // reads at the revision are confined to the tenant's history
 
 	callspb.Calls_Carry_FullMethodName: Multiplexed,
 }
