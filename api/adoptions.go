@@ -55,17 +55,25 @@ func watchReader(ctx context.Context, keys guard.Watched) gate.Reader {
 	return readerOf(ctx, keys.Access == auth.Everything())
 }
 
-// Keys implements pontoonpb.AdminServer.
+// Keys implements pontoonpb.AdminServer. It has the restrictions of a Range of the prefix.
 func (s *adminServer) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonpb.KeysResponse, error) {
-	resp, err := s.Service.Keys(ctx, r)
-	if err != nil {
-		return nil, err
-	}
 	span := gate.Prefix(string(r.Prefix))
 	if len(span.End) == 0 {
 		span.End = []byte{0}
 	}
-	if err := s.svc.checkOpen(ctx, &pb.RangeRequest{Key: span.Start, RangeEnd: span.End}); err != nil {
+	read := &pb.RangeRequest{Key: span.Start, RangeEnd: span.End, Revision: r.Revision}
+	if err := s.svc.confine(ctx, read); err != nil {
+		return nil, err
+	}
+	r.Revision = read.Revision
+	if err := s.svc.quotas.admit(ctx, read); err != nil {
+		return nil, err
+	}
+	resp, err := s.Service.Keys(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.svc.checkOpen(ctx, read); err != nil {
 		return nil, err
 	}
 	return resp, nil

@@ -32,6 +32,7 @@ type Ranges interface {
 	router.Ranges
 	Statuses() []rangegroup.Status
 	Usage(r ids.RangeID, countKeys bool) (rangegroup.Usage, error)
+	Estimate(span ids.Span, versions int) (keys, bytes int64, err error)
 	Hash(ctx context.Context, r ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error)
 	Quarantine(r ids.RangeID, replica ids.ReplicaID)
 	CollectNow(ctx context.Context, floor ids.Revision) error
@@ -101,8 +102,6 @@ type Store interface {
 	SizeLimit() int64
 	// SpanBytes estimates the size of a span on disk; 0: unknown.
 	SpanBytes(ids.Span) int64
-	// MeasureSpan is SpanBytes, but reads a small span to get its exact size.
-	MeasureSpan(ids.Span) int64
 	// RevisionAt returns the last revision that the node has recorded at or before a time, and when it did; 0: none.
 	RevisionAt(time.Time) (ids.Revision, time.Time)
 	// Compact releases the disk space that can be released, and returns when that is done (etcd's

@@ -202,6 +202,8 @@ func (n *fakeNode) Quarantine(ids.RangeID, ids.ReplicaID) {}
 
 func (n *fakeNode) ExpiredFloor() ids.Revision { return 0 }
 
+func (n *fakeNode) Estimate(ids.Span, int) (int64, int64, error) { return 0, 0, errFake }
+
 func (n *fakeNode) Room() (written uint64, left int64) { return 0, 1 << 40 }
 
 func (n *fakeNode) CollectNow(_ context.Context, floor ids.Revision) error {
@@ -280,7 +282,6 @@ func (fakeStore) Size() (int64, int64)          { return 1000, 900 }
 func (fakeStore) Compact(context.Context) error { return nil }
 func (fakeStore) SizeLimit() int64              { return 0 }
 func (fakeStore) SpanBytes(ids.Span) int64      { return 0 }
-func (fakeStore) MeasureSpan(ids.Span) int64    { return 0 }
 
 func (fakeStore) RevisionAt(time.Time) (ids.Revision, time.Time) { return 0, time.Time{} }
 

@@ -3,9 +3,12 @@ package api
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -79,4 +82,51 @@ func TestKeysSkip(t *testing.T) {
 			t.Errorf("%d keys were read", read)
 		}
 	})
+}
+
+// TestKeysBySeparator compares all pages with a model, while keys are added between them.
+func TestKeysBySeparator(t *testing.T) {
+	for seed := range longtest.Seeds[uint64](5) {
+		bubble(t, 3, []string{"a", "a:b"}, func(c *fakeCluster) {
+			n, rng := c.nodes[1], rand.New(rand.NewPCG(seed, 0))
+			word := func(most int) (text string) {
+				for range 1 + rng.IntN(most) {
+					text += []string{"a", "b", ":", "\xff"}[rng.IntN(4)]
+				}
+				return text
+			}
+			var keys []string
+			add := func() {
+				keys = append(keys, word(5))
+				n.put(t, keys[len(keys)-1], "value")
+			}
+			for range 60 {
+				add()
+			}
+			for range 20 {
+				prefix, separator := word(2)[1:], word(2)
+				var want, got []string
+				for _, key := range keys {
+					if rest, ok := strings.CutPrefix(key, prefix); ok {
+						want = append(want, prefix+strings.SplitAfterN(rest, separator, 2)[0])
+					}
+				}
+				slices.Sort(want)
+				req := &pontoonpb.KeysRequest{Prefix: []byte(prefix), Separator: []byte(separator), Limit: 7}
+				for more := true; more; add() {
+					resp, err := n.services.Admin().Keys(context.Background(), req)
+					if err != nil {
+						t.Fatalf("seed %d: %v: %v", seed, req, err)
+					}
+					for _, child := range resp.Children {
+						got = append(got, string(child.Key))
+					}
+					req.After, req.Revision, more = resp.Next, resp.Revision, len(resp.Next) > 0
+				}
+				if want = slices.Compact(want); !slices.Equal(got, want) {
+					t.Fatalf("seed %d: %q by %q:\ngot  %q\nwant %q", seed, prefix, separator, got, want)
+				}
+			}
+		})
+	}
 }

@@ -8,6 +8,8 @@
 //	clientv3: retries ─► interceptor ─┬─ a small request ─► stream ─► connection to the leader's node
 //	                                  └─ any other, or no stream ─► plain call
 //
+// [List] adds what the etcd API lacks for trees of keys: it lists one directory level in one request.
+//
 // # Connections
 //
 // The streams use the connections that clientv3 has anyway, with its certificates and its endpoints. A

@@ -27,3 +27,26 @@ func Example() {
 		fmt.Println(err)
 	}
 }
+
+// This lists a directory of any size at one revision.
+func ExampleList() {
+	c, err := clientv3.New(clientv3.Config{Endpoints: []string{"n1:2379"}})
+	if err != nil {
+		panic(err)
+	}
+	defer c.Close()
+	request := client.ListRequest{Prefix: "photos/", Limit: 500}
+	for {
+		page, err := client.List(context.Background(), c.ActiveConnection(), request)
+		if err != nil {
+			panic(err)
+		}
+		for _, entry := range page.Entries {
+			fmt.Println(entry.Key, entry.Directory)
+		}
+		if page.Next == "" {
+			break
+		}
+		request.From, request.Revision = page.Next, page.Revision
+	}
+}

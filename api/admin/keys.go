@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -30,6 +31,9 @@ func (s *Service) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonp
 		return nil, status.Errorf(codes.InvalidArgument, "pontoon: invalid after %q: expected a key under %q",
 			r.After, r.Prefix)
 	}
+	if r.Revision < 0 {
+		return nil, status.Errorf(codes.InvalidArgument, "pontoon: invalid revision %d: expected 0 or more", r.Revision)
+	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
 	done, err := s.deps.Admit(ctx, 2*int64(s.deps.PieceBytes))
@@ -37,15 +41,35 @@ func (s *Service) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonp
 		return nil, err
 	}
 	defer done()
-	l := &level{prefix: r.Prefix, next: r.After, limit: keysUsual}
+	resp, err := s.list(ctx, r)
+	for r.Revision == 0 && errors.Is(err, rpctypes.ErrGRPCCompacted) { // any current revision will do
+		resp, err = s.list(ctx, r)
+	}
+	if err == nil && !r.SkipEstimates {
+		s.measure(ctx, r.Prefix, resp)
+	}
+	return resp, err
+}
+
+// list reads one page at one revision.
+func (s *Service) list(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonpb.KeysResponse, error) {
+	resp := &pontoonpb.KeysResponse{Revision: r.Revision, Separator: r.Separator}
+	if r.Revision == 0 {
+		current, _, err := s.deps.Cluster.Confirm(ctx)
+		if err != nil {
+			return nil, s.deps.ClusterError(ctx, err)
+		}
+		resp.Revision = int64(current)
+	}
+	l := &level{prefix: r.Prefix, separator: r.Separator, next: r.After, limit: keysUsual}
 	if r.Limit > 0 {
-		l.limit = min(int(r.Limit), keysMax)
+		l.limit = int(min(r.Limit, keysMax))
 	}
 	if len(l.next) == 0 {
 		l.next = r.Prefix
 	}
 	for !l.done {
-		req := &pb.RangeRequest{Key: l.next, RangeEnd: keynames.EndOf(r.Prefix)}
+		req := &pb.RangeRequest{Key: l.next, RangeEnd: keynames.EndOf(r.Prefix), Revision: resp.Revision}
 		if len(req.Key) == 0 {
 			req.Key = []byte{0}
 		}
@@ -58,21 +82,20 @@ func (s *Service) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonp
 		}
 		l.done = l.done || err == nil // there are no more keys
 	}
-	resp := &pontoonpb.KeysResponse{Children: l.children, Revision: s.deps.Header().Revision}
-	if len(l.children) > l.limit {
+	if resp.Children = l.children; len(l.children) > l.limit {
 		resp.Children, resp.Next = l.children[:l.limit], l.children[l.limit].Key
 	}
-	s.measure(ctx, r.Prefix, resp)
 	return resp, nil
 }
 
 // level collects the children of a prefix.
 type level struct {
-	prefix   []byte
-	next     []byte // the first key that was not looked at
-	limit    int
-	children []*pontoonpb.KeyChild // up to one more than the limit
-	done     bool
+	prefix    []byte
+	separator []byte // as in the request
+	next      []byte // the first key that was not looked at
+	limit     int
+	children  []*pontoonpb.KeyChild // up to one more than the limit
+	done      bool
 }
 
 // errSkip ends a read because the following keys are in a directory that is already listed. The slow request log
@@ -82,13 +105,8 @@ var errSkip = fs.SkipAll
 func (l *level) take(kvs []*mvccpb.KeyValue) error {
 	for _, kv := range kvs {
 		child := &pontoonpb.KeyChild{Key: kv.Key}
-		rest := kv.Key[len(l.prefix):]
-		slash := -1
-		if len(rest) > 0 { // a slash at the beginning separates nothing
-			slash = bytes.IndexByte(rest[1:], '/')
-		}
-		if slash >= 0 {
-			child.Key, child.Directory = bytes.Clone(kv.Key[:len(l.prefix)+slash+2]), true
+		if directory := l.directoryOf(kv.Key); directory != nil {
+			child.Key, child.Directory = bytes.Clone(directory), true
 		} else {
 			child.Bytes, child.ModRevision = int64(len(kv.Value)), kv.ModRevision
 		}
@@ -99,55 +117,76 @@ func (l *level) take(kvs []*mvccpb.KeyValue) error {
 		}
 		if child.Directory {
 			l.next = keynames.EndOf(child.Key)
+			l.done = len(l.next) <= len(l.prefix) // the directory's name has only bytes 0xff, so nothing follows it
 			return errSkip
 		}
 	}
 	return nil
 }
 
-// measure sets the sizes of directories, and of the whole prefix, as their nodes estimate them. A size that no node
-// reports in time stays 0.
+// directoryOf returns a key up to its first separator after the prefix, or nil if there is none.
+func (l *level) directoryOf(key []byte) []byte {
+	separator, from := l.separator, len(l.prefix)
+	if len(separator) == 0 { // for people, to whom a leading slash separates nothing
+		separator, from = []byte("/"), min(from+1, len(key))
+	}
+	i := bytes.Index(key[from:], separator)
+	if i < 0 {
+		return nil
+	}
+	return key[:from+i+len(separator)]
+}
+
+// measure sets the sizes and key counts of directories, and of the whole prefix, as their nodes estimate them.
 func (s *Service) measure(ctx context.Context, prefix []byte, resp *pontoonpb.KeysResponse) {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	pieces := map[ids.NodeID]*spanPieces{}
-	s.divide(ctx, pieces, prefix, &resp.Bytes)
+	whole := &pontoonpb.KeyChild{Key: prefix}
+	complete := s.divide(ctx, pieces, whole)
 	for _, c := range resp.Children {
-		if c.Directory {
-			s.divide(ctx, pieces, c.Key, &c.Bytes)
+		if c.Directory && !s.divide(ctx, pieces, c) {
+			complete = false
 		}
 	}
 	type reply struct {
 		of    *spanPieces
-		bytes []int64
+		sizes *pontoonpb.SpanSizes
 	}
 	replies := make(chan reply, len(pieces))
 	for node, p := range pieces {
 		req := &pontoonpb.NodeStatusRequest{Sizes: p.ask}
 		s.AskNode(ctx, node, req, func(resp *pontoonpb.NodeStatusResponse, _ error) {
-			replies <- reply{p, resp.GetSizes().GetBytes()}
+			replies <- reply{p, resp.GetSizes()}
 		})
 	}
 	for range pieces {
 		r := <-replies
-		for i, bytes := range r.bytes[:min(len(r.bytes), len(r.of.into))] {
-			*r.of.into[i] += bytes
+		if len(r.sizes.GetKeys()) != len(r.of.into) || len(r.sizes.GetBytes()) != len(r.of.into) {
+			complete = false
+			continue
+		}
+		for i, c := range r.of.into {
+			c.Keys += r.sizes.Keys[i]
+			c.Bytes += r.sizes.Bytes[i]
 		}
 	}
+	resp.Keys, resp.Bytes, resp.Estimated = whole.Keys, whole.Bytes, complete
 }
 
 // spanPieces are spans that one node is asked to measure, and where to add their sizes.
 type spanPieces struct {
 	ask  *pontoonpb.SpanSizes
-	into []*int64
+	into []*pontoonpb.KeyChild
 }
 
 // piecesMax bounds the ranges that are asked for one prefix. Beyond it the size is too low.
 const piecesMax = 10_000
 
-// divide cuts the keys with a prefix at the bounds of ranges, and gives each piece to a node that has it:
-// to this one, if possible.
-func (s *Service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces, prefix []byte, into *int64) {
+// divide cuts a directory at the bounds of ranges, and gives each piece to a node that has it: to this one, if possible.
+// It reports whether it has found a node for all keys.
+func (s *Service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces, directory *pontoonpb.KeyChild) bool {
+	prefix, complete := directory.Key, true
 	end := keynames.EndOf(prefix)
 	if len(end) == 0 {
 		end = []byte{0}
@@ -159,7 +198,7 @@ func (s *Service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces,
 	for n := 0; n < piecesMax && !span.Empty(); n++ {
 		d, err := s.deps.Client.RangeOf(ctx, span.Start)
 		if err != nil {
-			return
+			return false
 		}
 		node := ids.NodeID(0)
 		for _, r := range d.Replicas {
@@ -170,6 +209,7 @@ func (s *Service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces,
 		part := span.Intersect(d.Span)
 		span.Start = d.Span.End
 		if node == 0 {
+			complete = false
 			continue
 		}
 		p := pieces[node]
@@ -178,6 +218,7 @@ func (s *Service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces,
 			pieces[node] = p
 		}
 		p.ask.Starts, p.ask.Ends = append(p.ask.Starts, part.Start), append(p.ask.Ends, part.End)
-		p.into = append(p.into, into)
+		p.into = append(p.into, directory)
 	}
+	return complete && span.Empty()
 }

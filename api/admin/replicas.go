@@ -13,9 +13,8 @@ import (
 
 // localReplicas serves the status requests that concern this node's replicas.
 type localReplicas struct {
-	node      ids.NodeID
-	replicas  Replicas
-	spanBytes func(ids.Span) int64
+	node     ids.NodeID
+	replicas Replicas
 }
 
 func (l *localReplicas) status(st rangegroup.Status, countKeys bool) *pontoonpb.ReplicaStatus {
@@ -62,29 +61,19 @@ func (l *localReplicas) hash(ctx context.Context, q *pontoonpb.HashQuery) *ponto
 	return resp
 }
 
-// measureBelow is the size below which a whole range is measured too: a replica's own estimate may omit what was
-// not flushed when it was first computed.
-const measureBelow = 1 << 20
+// estimateVersions is how many versions a node may read for the estimates of one request, in about 100 ms.
+const estimateVersions = 400_000
 
-// sizes estimates the sizes of spans that each lie within a range on this node.
+// sizes estimates spans that each lie within a range on this node. It returns nil if it fails for any.
 func (l *localReplicas) sizes(q *pontoonpb.SpanSizes) *pontoonpb.SpanSizes {
-	whole := map[[2]string]ids.RangeID{}
-	for _, st := range l.replicas.Statuses() {
-		if d := st.Descriptor; d != nil {
-			whole[[2]string{string(d.Span.Start), string(d.Span.End)}] = d.ID
-		}
-	}
 	out := &pontoonpb.SpanSizes{}
-	for i := range min(len(q.Starts), len(q.Ends)) {
-		bytes := int64(0)
-		if id, ok := whole[[2]string{string(q.Starts[i]), string(q.Ends[i])}]; ok {
-			usage, _ := l.replicas.Usage(id, false) // 0 if the replica has just left
-			bytes = int64(usage.Bytes)
+	spans := min(len(q.Starts), len(q.Ends))
+	for i := range spans {
+		keys, bytes, err := l.replicas.Estimate(ids.Span{Start: q.Starts[i], End: q.Ends[i]}, estimateVersions/spans)
+		if err != nil {
+			return nil
 		}
-		if bytes < measureBelow {
-			bytes = l.spanBytes(ids.Span{Start: q.Starts[i], End: q.Ends[i]})
-		}
-		out.Bytes = append(out.Bytes, bytes)
+		out.Keys, out.Bytes = append(out.Keys, keys), append(out.Bytes, bytes)
 	}
 	return out
 }

@@ -13,12 +13,9 @@ import (
 // oneReplica is replica 7 of every range. It has 5 keys.
 type oneReplica struct {
 	Replicas
-	status      rangegroup.Status
 	bytes       uint64
 	quarantined []ids.ReplicaID
 }
-
-func (r *oneReplica) Statuses() []rangegroup.Status { return []rangegroup.Status{r.status} }
 
 func (r *oneReplica) Usage(ids.RangeID, bool) (rangegroup.Usage, error) {
 	return rangegroup.Usage{Bytes: r.bytes, Keys: 5}, nil
@@ -58,23 +55,5 @@ func TestHashQuery(t *testing.T) {
 	l.hash(t.Context(), &pontoonpb.HashQuery{Replica: 7, Fence: true})
 	if !slices.Equal(r.quarantined, []ids.ReplicaID{7}) {
 		t.Errorf("quarantined %v, want only the fenced replica", r.quarantined)
-	}
-}
-
-// A replica's own estimate is used only for the whole of a large range.
-func TestSpanSizes(t *testing.T) {
-	const measured = 42
-	a, m, z := []byte("a"), []byte("m"), []byte("z")
-	for estimate, want := range map[uint64][]int64{
-		measureBelow:     {measureBelow, measured},
-		measureBelow - 1: {measured, measured},
-	} {
-		r := &oneReplica{bytes: estimate}
-		r.status.Descriptor = &ids.Descriptor{ID: 3, Span: ids.Span{Start: a, End: z}}
-		l := localReplicas{replicas: r, spanBytes: func(ids.Span) int64 { return measured }}
-		got := l.sizes(&pontoonpb.SpanSizes{Starts: [][]byte{a, a}, Ends: [][]byte{z, m}}).Bytes
-		if !slices.Equal(got, want) {
-			t.Errorf("estimate %d: sizes %v, want %v", estimate, got, want)
-		}
 	}
 }

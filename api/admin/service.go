@@ -40,7 +40,7 @@ type Service struct {
 func New(deps Deps) *Service {
 	return &Service{
 		deps: deps, tables: make(chan struct{}, 1), started: time.Now(), cpuAtStart: cpu.Time(),
-		local:  localReplicas{node: deps.Node, replicas: deps.Replicas, spanBytes: deps.SpanBytes},
+		local:  localReplicas{node: deps.Node, replicas: deps.Replicas},
 		finder: rangeFinder{dir: deps.Directory, cache: deps.Client},
 	}
 }
@@ -70,7 +70,6 @@ type Deps struct {
 	Locks     Locks
 	Process   Process
 	Splits    Splits
-	SpanBytes func(ids.Span) int64 // estimates a part of a local range
 
 	// RevisionAt is that of api.Store.
 	RevisionAt func(time.Time) (ids.Revision, time.Time)
@@ -93,6 +92,7 @@ type Replicas interface {
 	Status(r ids.RangeID) (rangegroup.Status, bool)
 	Statuses() []rangegroup.Status
 	Usage(r ids.RangeID, countKeys bool) (rangegroup.Usage, error)
+	Estimate(span ids.Span, versions int) (keys, bytes int64, err error)
 	Hash(ctx context.Context, r ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error)
 	Quarantine(r ids.RangeID, replica ids.ReplicaID)
 	CollectNow(ctx context.Context, floor ids.Revision) error

@@ -46,6 +46,27 @@ func (t *Table) Measure(spans []ids.Span) (sums []Sum, known bool) {
 	return sums, known
 }
 
+// Edge is the part of a span that lies in a bucket with other keys, or in an unknown one.
+type Edge struct {
+	Span   ids.Span
+	Bucket Sum
+}
+
+// Within returns the sum of the known buckets that a span covers, and the rest of the span. Unlike Measure, it leaves
+// the buckets as they are.
+func (t *Table) Within(span ids.Span) (sum Sum, edges []Edge) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, b := range t.overlappingLocked(span) {
+		if all := t.spanLocked(b.index, b.index+1); span.Covers(all) && b.flags&unknown == 0 {
+			sum.add(b.Sum)
+		} else {
+			edges = append(edges, Edge{Span: all.Intersect(span), Bucket: b.Sum})
+		}
+	}
+	return sum, edges
+}
+
 // histogramParts is the least number of parts into which buckets must divide a range to locate its middle.
 const histogramParts = 16
 

@@ -160,25 +160,6 @@ func (s store) SpanBytes(span ids.Span) int64 {
 	return int64(bytes)
 }
 
-// measuredKeysMax limits the keys that MeasureSpan reads.
-const measuredKeysMax = 1000
-
-// MeasureSpan returns the size of a span before compression, including data that is not flushed. For a span with
-// many keys it falls back on SpanBytes.
-func (s store) MeasureSpan(span ids.Span) (total int64) {
-	view := s.n.data.View()
-	defer view.Close()
-	keys := 0
-	err := view.KeySizes(span, func(_ []byte, bytes int) bool {
-		keys, total = keys+1, total+int64(bytes)
-		return keys < measuredKeysMax
-	})
-	if err != nil || keys >= measuredKeysMax {
-		return max(total, s.SpanBytes(span))
-	}
-	return total
-}
-
 func (s store) RevisionAt(t time.Time) (ids.Revision, time.Time) {
 	moment := s.n.frontend.pieces.keeper.MomentAt(t)
 	return moment.Revision, moment.Time

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// fill sets every field of m, and one random field of each oneof. All bytes but values are keys, and get the prefix.
+// fill sets every field of m, and one random field of each oneof. All bytes but values and separators are keys, and get the prefix.
 func fill(m protoreflect.Message, rng *rand.Rand, prefix string, depth int) {
 	fields := m.Descriptor().Fields()
 	for _, i := range rng.Perm(fields.Len()) {
@@ -31,7 +31,7 @@ func fill(m protoreflect.Message, rng *rand.Rand, prefix string, depth int) {
 		case protoreflect.Message:
 			fill(v.Message(), rng, prefix, depth+1)
 		case []byte:
-			if v = protoreflect.ValueOf([]byte(prefix + string(n))); f.Name() == "value" {
+			if v = protoreflect.ValueOf([]byte(prefix + string(n))); f.Name() == "value" || f.Name() == "separator" {
 				v = protoreflect.ValueOf([]byte("p/value"))
 			}
 		case string:

@@ -20,7 +20,10 @@ func (p Prefix) Request(req any) any {
 	case *pb.TxnRequest:
 		return p.txnRequest(r)
 	case *pontoonpb.KeysRequest:
-		full := &pontoonpb.KeysRequest{Prefix: p.join(r.GetPrefix()), After: p.Key(r.GetAfter()), Limit: r.GetLimit()}
+		full := &pontoonpb.KeysRequest{
+			Prefix: p.join(r.GetPrefix()), After: p.Key(r.GetAfter()), Limit: r.GetLimit(),
+			Separator: r.GetSeparator(), Revision: r.GetRevision(), SkipEstimates: r.GetSkipEstimates(),
+		}
 		if len(r.GetPrefix())+len(r.GetAfter()) == 0 {
 			full.After = p.join(zero) // skips the key that equals the prefix
 		}

@@ -49,7 +49,10 @@ func (p Prefix) Response(resp any) any {
 		}
 		return out
 	case *pontoonpb.KeysResponse:
-		return &pontoonpb.KeysResponse{Children: mapped(r.Children, p.child), Next: p.Strip(r.Next), Bytes: r.Bytes, Revision: r.Revision}
+		return &pontoonpb.KeysResponse{
+			Children: mapped(r.Children, p.child), Next: p.Strip(r.Next), Revision: r.Revision, Separator: r.Separator,
+			Bytes: r.Bytes, Keys: r.Keys, Estimated: r.Estimated,
+		}
 	}
 	return resp
 }
@@ -130,7 +133,7 @@ func (p Prefix) events(events []*mvccpb.Event) []*mvccpb.Event {
 }
 
 func (p Prefix) child(c *pontoonpb.KeyChild) *pontoonpb.KeyChild {
-	return &pontoonpb.KeyChild{Key: p.Strip(c.Key), Directory: c.Directory, Bytes: c.Bytes, ModRevision: c.ModRevision}
+	return &pontoonpb.KeyChild{Key: p.Strip(c.Key), Directory: c.Directory, Bytes: c.Bytes, Keys: c.Keys, ModRevision: c.ModRevision}
 }
 
 // Error translates the keys in the text of an error, which may be nil.

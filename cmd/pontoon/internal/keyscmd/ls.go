@@ -46,7 +46,7 @@ a prefix that ends in a slash. Its keys are not read, so use pontoon keys du for
 	}
 	o.Register(cmd)
 	o.register(cmd)
-	cmd.Flags().IntVar(&o.limit, "limit", 1000, "maximum number of rows")
+	cmd.Flags().IntVarP(&o.limit, "limit", "n", 1000, "maximum number of rows")
 	cmd.Flags().StringVar(&o.from, "from", "", "start at this key, to continue a list")
 	return cmd
 }
@@ -66,7 +66,7 @@ func (o *listOptions) parseFlags(args []string) (from []byte, err error) {
 
 func (o *listOptions) list(ctx context.Context, c *cli.Conn, from []byte) (*listing, error) {
 	found := &listing{Entries: []listEntry{}}
-	req := &pontoonpb.KeysRequest{Prefix: o.full(o.prefix), After: o.span().Start}
+	req := &pontoonpb.KeysRequest{Prefix: o.full(o.prefix), After: o.span().Start, SkipEstimates: true}
 	if len(from) > 0 {
 		req.After = o.full(from)
 	}
@@ -86,7 +86,7 @@ func (o *listOptions) list(ctx context.Context, c *cli.Conn, from []byte) (*list
 		if len(page.Next) == 0 {
 			return found, nil
 		}
-		req.After = page.Next
+		req.After, req.Revision = page.Next, page.Revision
 	}
 	found.Next = new(keyfile.KeyOf(o.visible(req.After)))
 	return found, nil
