@@ -98,7 +98,7 @@ func (s *sources) dial(ctx context.Context, spec *adopt.Spec) (grpc.ClientConnIn
 	return s.conns[spec.Name], nil
 }
 
-func (s *sources) newClient(spec *adopt.Spec) (_ *clientv3.Client, err error) {
+func (s *sources) newClient(spec *adopt.Spec) (_ *cli.Client, err error) {
 	from := s.effective(spec.From)
 	cfg := clientv3.Config{
 		Endpoints: from.Endpoints, Username: from.User, Logger: zap.NewNop(),
@@ -114,7 +114,7 @@ func (s *sources) newClient(spec *adopt.Spec) (_ *clientv3.Client, err error) {
 			return nil, fmt.Errorf("failed to load --from-cacert, --from-cert or --from-key: %w", err)
 		}
 	}
-	return clientv3.New(cfg)
+	return cli.Dial(cfg, cli.Cluster{})
 }
 
 func (s *sources) close() {

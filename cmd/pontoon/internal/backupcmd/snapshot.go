@@ -130,6 +130,9 @@ func (o *saveOptions) save(ctx context.Context) error {
 	if err := o.admin.FromEnv(cli.ReadEnviron(os.Environ())); err != nil {
 		return err
 	}
+	if err := o.admin.PinCluster(ctx); err != nil {
+		return err
+	}
 	if err := o.checkTenant(ctx); err != nil {
 		return err
 	}

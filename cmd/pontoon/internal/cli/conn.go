@@ -33,6 +33,7 @@ type ConnOptions struct {
 	etcdctl   etcdctlOptions
 	Flags     *pflag.FlagSet
 	conn      *Conn // while WithConn runs
+	cluster   Cluster
 
 	DialOptions []grpc.DialOption // set by a command that needs them
 }
@@ -161,7 +162,7 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 	if err != nil {
 		return err
 	}
-	cli, err := clientv3.New(cfg)
+	cli, err := Dial(cfg, o.cluster)
 	switch {
 	case err != nil && cfg.Username != "":
 		reason := Plain(reasonOf(ctx, cfg, err))
@@ -371,6 +372,9 @@ const quorumTimeout = 2 * time.Second
 
 // NodeNamed finds a node by its name, or by its id as etcdctl prints it.
 func (a *Conn) NodeNamed(ctx context.Context, arg string) (uint64, error) {
+	if arg == "" { // as from an unset variable; a member that has not started yet has that name
+		return 0, &UsageError{errors.New(`invalid node "": expected a name or an ID from pontoon node list`)}
+	}
 	limited, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
 	if a.learnNames(limited, true) != nil { // a node's own list lags by seconds

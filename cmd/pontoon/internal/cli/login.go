@@ -42,7 +42,8 @@ func (l *Login) into(cfg *clientv3.Config) error {
 		if err != nil {
 			return fmt.Errorf("failed to read the password: %w", err)
 		}
-		cfg.Username, cfg.Password = l.User, string(typed)
+		l.password = string(typed) // some commands connect several times
+		cfg.Username, cfg.Password = l.User, l.password
 	}
 	return nil
 }
