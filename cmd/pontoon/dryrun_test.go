@@ -92,8 +92,12 @@ func TestDryRun(t *testing.T) {
 	r, dir := &backupRun{t, d.Client(t)}, filepath.Join(t.TempDir(), "backups")
 	for _, tc := range dryRuns {
 		args := strings.Fields(strings.ReplaceAll(tc.args, "DIR", dir))
-		if out := r.does(tc.code, append(args, "--dry-run")...); !strings.Contains(out, tc.says) {
+		out := r.does(tc.code, append(args, "--dry-run")...)
+		if !strings.Contains(out, tc.says) {
 			t.Errorf("pontoon %s --dry-run does not say %q:\n%s", tc.args, tc.says, out)
+		}
+		if tc.code == 0 && strings.Count(out, "Cluster: ") != 1 {
+			t.Errorf("pontoon %s --dry-run does not name the cluster once:\n%s", tc.args, out)
 		}
 		if out := r.does(tc.code, append(args, "--yes")...); !strings.Contains(out, tc.says) {
 			t.Errorf("pontoon %s does not say %q:\n%s", tc.args, tc.says, out)

@@ -27,6 +27,7 @@ func TestChangesTakeYes(t *testing.T) {
 	noChanges := strings.Fields(`audit check clients console dev du dump events explain heat hot list ls memory nodes plan prefixes
 		ranges server show simulate slow status transactions users verify version wait watchers`)
 	createFiles := []string{"backup create", "debug bundle", "import", "salvage", "snapshot restore", "snapshot save"}
+	createFiles = append(createFiles, "context add", "context remove", "context use")
 	for _, c := range leafCommands(newRootCommand()) {
 		if slices.Contains(noChanges, c.Name()) {
 			continue

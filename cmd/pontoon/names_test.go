@@ -6,8 +6,8 @@ import (
 )
 
 func TestFewTopLevelCommands(t *testing.T) {
-	if n := len(newRootCommand().Commands()); n > 21 {
-		t.Errorf("the help lists %d commands besides help and completion, expected at most 21", n)
+	if n := len(newRootCommand().Commands()); n > 22 {
+		t.Errorf("the help lists %d commands besides help and completion, expected at most 22", n)
 	}
 }
 

@@ -74,6 +74,7 @@ var rootCommands = []string{
 // localCommands work on files that the user can read anyway, or start servers. The console only passes on calls.
 var localCommands = []string{
 	"backup list", "backup prune", "backup verify", "snapshot restore", "snapshot status", "import", "salvage", "server", "dev", "console",
+	"context add", "context list", "context remove", "context use",
 }
 
 // TestOperatorSeesNoSecrets plants a value and a password, and looks for them in everything that an operator can obtain.

@@ -102,7 +102,7 @@ func runLine(t *testing.T, line, addr string) string {
 			t.Errorf("pontoon %s: %v", line, err)
 		}
 	}
-	text := out.String() + errs.String()
+	text := out.String() + strings.Replace(errs.String(), "Cluster: "+addr+" (ID 0)\n", "", 1) // TestDryRun checks that line
 	if code != 0 {
 		text += fmt.Sprintf("exit code %d\n", code)
 	}

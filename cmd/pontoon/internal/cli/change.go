@@ -67,6 +67,7 @@ const dryRunUsage = "show what would happen without changing anything"
 // AcceptYes adds --yes to a command that never prompts, so that scripts can pass it to every change.
 func AcceptYes(cmd *cobra.Command) {
 	cmd.Flags().BoolP("yes", "y", false, "no effect: this command does not prompt for confirmation")
+	cmd.Flags().Lookup("yes").Annotations = map[string][]string{neverPrompts: nil}
 }
 
 // RegisterUnprompted adds --yes and --dry-run to a command that changes the cluster without a prompt.

@@ -48,7 +48,7 @@ func FirstArg(f completer) completer {
 // fromCluster makes a completer that asks the cluster. Without an answer it completes nothing.
 func (o *ConnOptions) fromCluster(list func(ctx context.Context, a *Conn) []string) completer {
 	return func(cmd *cobra.Command, args []string, begun string) (words []string, _ cobra.ShellCompDirective) {
-		o.Timeout = completeWithin
+		o.Timeout, o.onlyShows = completeWithin, true
 		_ = o.WithConn(cmd.Context(), func(ctx context.Context, a *Conn) error {
 			words = list(ctx, a)
 			return nil

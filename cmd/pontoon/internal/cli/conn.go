@@ -33,7 +33,11 @@ type ConnOptions struct {
 	etcdctl   etcdctlOptions
 	Flags     *pflag.FlagSet
 	conn      *Conn // while WithConn runs
-	cluster   Cluster
+
+	contextName string
+	contextUsed bool // the context has been applied, or must not be
+	cluster     Cluster
+	onlyShows   bool // the command does not prompt this time
 
 	DialOptions []grpc.DialOption // set by a command that needs them
 }
@@ -41,21 +45,27 @@ type ConnOptions struct {
 // ConnFlags are the flags that can also be set in the environment, as PONTOON_ENDPOINTS or as etcdctl's
 // ETCDCTL_ENDPOINTS.
 var ConnFlags = []string{
-	"endpoints", "cacert", "cert", "key", "insecure-skip-tls-verify", "user", "password", "command-timeout",
+	"endpoints", "cacert", "cert", "key", "insecure-skip-tls-verify", "user", "password", "command-timeout", "context",
 }
 
 // credentialFlags have variables that are taken literally, as in etcdctl, because any character can be part of a password.
 // The user may include one.
 var credentialFlags = []string{"user", "password", "auth-jwt-token"}
 
-// FromEnv sets the options that no flag has set. If they name a domain, it looks up the endpoints.
+// FromEnv sets the options that no flag has set, from variables and then from the context. If they name a domain, it looks
+// up the endpoints.
 func (o *ConnOptions) FromEnv(env map[string]string) (err error) {
 	if o.Flags == nil {
 		return nil
 	}
+	flagsNameEndpoints := o.namesEndpoints()
 	o.Flags.VisitAll(func(f *pflag.Flag) {
 		var prefixes []string
-		if slices.Contains(ConnFlags, f.Name) {
+		if f.Name == "context" {
+			if !flagsNameEndpoints { // as always, a flag takes precedence over a variable
+				prefixes = []string{"PONTOON_"}
+			}
+		} else if slices.Contains(ConnFlags, f.Name) {
 			prefixes = []string{"PONTOON_", "ETCDCTL_"}
 		} else if _, ok := f.Annotations[etcdctlFlag]; ok {
 			prefixes = []string{"ETCDCTL_"}
@@ -82,6 +92,9 @@ func (o *ConnOptions) FromEnv(env map[string]string) (err error) {
 			}
 		}
 	})
+	if err == nil && !o.contextUsed {
+		o.contextUsed, err = true, o.useContext()
+	}
 	if err != nil {
 		return err
 	}
@@ -99,6 +112,7 @@ func (o *ConnOptions) Register(fs *pflag.FlagSet) {
 func (o *ConnOptions) RegisterConnection(fs *pflag.FlagSet) {
 	o.Flags, o.Endpoints = fs, []string{"127.0.0.1:2379"}
 	fs.Var(ListValue{&o.Endpoints}, "endpoints", "comma-separated client addresses of the cluster; one reachable node is enough")
+	fs.StringVar(&o.contextName, "context", "", "context to use instead of --endpoints or the current one; see pontoon context")
 	fs.StringVar(&o.tls.TrustedCAFile, "cacert", "", "path to the CA bundle that verifies the servers' TLS certificates")
 	fs.StringVar(&o.tls.CertFile, "cert", "", "path to the client's TLS certificate")
 	fs.StringVar(&o.tls.KeyFile, "key", "", "path to the client's TLS private key")
@@ -187,6 +201,9 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 		Names: map[uint64]string{}, Gone: map[uint64]bool{},
 	}
 	o.conn = a
+	if cmd := o.previewing(); cmd != nil {
+		o.nameCluster(ctx, cmd, cli)
+	}
 	err = run(ctx, a)
 	o.conn = nil
 	var exit *ExitError

@@ -76,6 +76,7 @@ func runChange(t *testing.T, change func(context.Context, *Conn) error, args ...
 	cmd := &cobra.Command{SilenceUsage: true, SilenceErrors: true}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return o.WithConn(cmd.Context(), change) }
 	o.Register(cmd, false)
+	markPreviews(cmd)
 	var errs strings.Builder
 	cmd.SetErr(&errs)
 	cmd.SetArgs(append([]string{"--yes"}, args...))

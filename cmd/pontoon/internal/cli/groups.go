@@ -13,7 +13,9 @@ var commandGroups = []struct {
 	commands  []string
 }{
 	{"server", "Server Commands:", []string{"dev", "server"}},
-	{"manage", "Cluster Management Commands:", []string{"balance", "cluster", "job", "keys", "node", "quota", "range", "rule", "tenant"}},
+	{"manage", "Cluster Management Commands:", []string{
+		"balance", "cluster", "context", "job", "keys", "node", "quota", "range", "rule", "tenant",
+	}},
 	{"backup", "Backup and Migration Commands:", []string{"adopt", "backup", "import", "salvage", "snapshot"}},
 	{"monitor", "Monitoring Commands:", []string{"audit", "console", "debug", "top"}},
 }

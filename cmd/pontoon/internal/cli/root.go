@@ -40,6 +40,7 @@ replicated by its own Raft group. etcd clients (etcdctl, clientv3, kube-apiserve
 	root.AddCommand(commands...)
 	groupCommands(root)
 	useDecimalFlags(root)
+	markPreviews(root)
 	return root
 }
 

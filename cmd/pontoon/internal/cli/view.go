@@ -79,6 +79,7 @@ func (o *ViewOptions) Show(
 	if o.Watch < 0 {
 		return &UsageError{fmt.Errorf("invalid --watch %v: expected a positive interval", o.Watch)}
 	}
+	o.onlyShows = true
 	return o.WithConn(cmd.Context(), func(ctx context.Context, a *Conn) error {
 		found, err := look(ctx, a)
 		if err != nil {
