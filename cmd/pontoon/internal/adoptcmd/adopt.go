@@ -97,9 +97,10 @@ func newAdopter(ctx context.Context, conn *cli.Conn) (*adopt.Adopter, error) {
 func newAbortCommand() *cobra.Command {
 	var o options
 	cmd := &cobra.Command{
-		Use:     "abort NAME",
-		Short:   "Cancel an adoption and delete its copy",
-		Long:    "Cancel an adoption that is not cut: delete its keys and leases from this cluster, and reopen the prefix.",
+		Use:   "abort NAME",
+		Short: "Cancel an adoption and delete its copy",
+		Long: "Cancel an adoption that is not cut: delete its keys and leases from this cluster, and reopen the prefix.\n" +
+			"If its record was deleted, only reopen the prefix.",
 		Example: "  pontoon adopt abort blue",
 	}
 	o.registerRemoval(cmd, "The keys that were copied to %q will be deleted. Nothing is copied back, so make sure that the source still exists.\n",
@@ -129,6 +130,9 @@ func (o *options) registerRemoval(
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return o.run(cmd, func(ctx context.Context, _ *cli.Conn, a *adopt.Adopter) (*result, error) {
 			rec, err := a.Get(ctx, args[0])
+			if errors.Is(err, adopt.ErrNotFound) {
+				return o.openOrphan(ctx, cmd, a, args[0], err)
+			}
 			if err = cmp.Or(err, check(a, ctx, &rec)); err != nil {
 				return nil, err
 			}
@@ -142,4 +146,18 @@ func (o *options) registerRemoval(
 			return &result{Removed: rec.Name, text: "Removed the adoption " + rec.Name + "."}, remove(a, ctx, rec.Name)
 		})
 	}
+}
+
+// openOrphan ends an adoption whose record was deleted. It returns notFound if nothing is left of it.
+func (o *options) openOrphan(ctx context.Context, cmd *cobra.Command, a *adopt.Adopter, name string, notFound error) (*result, error) {
+	orphan, err := a.FindOrphan(ctx, name)
+	if orphan == nil {
+		return nil, cmp.Or(err, notFound)
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "The record of %s was deleted. The keys from %q on will accept writes again. "+
+		"Those that were copied stay, and may be incomplete. If a cut has stopped the source, it stays stopped.\n", name, orphan.Spans[0].Start)
+	if ok, err := o.change.Agreed(cmd); !ok {
+		return &result{}, err
+	}
+	return &result{Removed: name, text: "Removed the adoption " + name + "."}, a.OpenOrphan(ctx, orphan)
 }

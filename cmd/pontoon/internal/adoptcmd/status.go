@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 func newStatusCommand() *cobra.Command {
@@ -46,6 +47,7 @@ type result struct {
 	PauseSeconds float64     `json:"pauseSeconds,omitempty"`
 	Removed      string      `json:"removed,omitempty"`
 	DryRun       bool        `json:"dryRun,omitempty"`
+	Damaged      []string    `json:"warnings,omitempty"` // about adoptions without a usable record
 	text         string
 }
 
@@ -71,16 +73,21 @@ func describe(ctx context.Context, a *adopt.Adopter, names ...string) (r *result
 		records[i], err = find(ctx, a, names[i])
 	}
 	if len(names) == 0 {
-		if records, err = a.List(ctx); len(records) == 0 {
+		if records, r.Damaged, err = a.Survey(ctx); len(records)+len(r.Damaged) == 0 {
 			r.text = "No adoptions."
 		}
 	}
 	for _, rec := range records {
 		wait, failed := a.CompactionWait(ctx, &rec, defaultHistory)
-		err = cmp.Or(err, failed)
 		row := adoption{
 			Spec: rec.Spec, ID: rec.ID(), Phase: rec.Phase, ScannedKeys: rec.Keys, TotalKeys: rec.Total, Revision: rec.Whole.Source,
 			CaughtUp: rec.CaughtUp, IdenticalAt: rec.Compared.Source, Warnings: warnings(&rec, wait),
+		}
+		if errors.Is(failed, rpctypes.ErrGRPCFutureRev) {
+			row.Warnings = append(row.Warnings, "its record is ahead of this cluster's revision: if it was copied from another cluster, "+
+				"delete the key "+adopt.RecordPrefix+rec.Name)
+		} else {
+			err = cmp.Or(err, failed)
 		}
 		if text, remedy := rec.Trouble(time.Now()); text != "" {
 			row.Behind, row.Warnings = true, append(row.Warnings, text+"; "+remedy)
@@ -99,7 +106,7 @@ func find(ctx context.Context, a *adopt.Adopter, nameOrID string) (adopt.Record,
 	if !errors.Is(notFound, adopt.ErrNotFound) {
 		return named, notFound
 	}
-	all, err := a.List(ctx)
+	all, _, err := a.Survey(ctx)
 	for _, rec := range all {
 		if rec.ID() == nameOrID {
 			return rec, nil
@@ -135,7 +142,7 @@ func (r *result) Warnings() (all []string) {
 			all = append(all, a.Name+": "+text)
 		}
 	}
-	return all
+	return append(all, r.Damaged...)
 }
 
 func (r *result) Print(w io.Writer, wide bool) (err error) {
