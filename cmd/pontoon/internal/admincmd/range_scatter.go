@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -12,13 +13,19 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/cluster/nodechange"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/keyfile"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // presplitMax bounds the ranges that one command makes.
@@ -34,57 +41,142 @@ func allBytes() string {
 	return string(all)
 }
 
+type presplitOptions struct {
+	cli.ChangeOptions
+	view     cli.ViewOptions
+	tenant   cli.TenantFlag
+	ranges   int
+	alphabet string
+	byData   bool
+	keep     time.Duration
+}
+
+// presplitResult is the output of presplit for programs.
+type presplitResult struct {
+	Prefix    keyfile.JSONKey   `json:"prefix"`
+	SplitKeys []keyfile.JSONKey `json:"splitKeys"`
+	DryRun    bool              `json:"dryRun,omitempty"`
+}
+
+// Print implements cli.Answer. People have read the preview and the progress.
+func (*presplitResult) Print(io.Writer, bool) error { return nil }
+
 func newRangePresplitCommand() *cobra.Command {
-	var (
-		o        cli.ChangeOptions
-		ranges   int
-		alphabet string
-		keep     time.Duration
-		tenant   cli.TenantFlag
-	)
+	o := &presplitOptions{}
 	cmd := &cobra.Command{
 		Use:   "presplit PREFIX --ranges N",
 		Short: "Split a prefix into equal ranges and scatter them before a bulk load",
 		Long: `Split a prefix into N ranges and spread them evenly over the nodes, so that a bulk load uses all nodes from the start.
 
-The ranges are equal if the characters that follow the prefix are drawn evenly from --alphabet. For other keys, choose
-the bounds with pontoon range split, and then run pontoon range scatter. After --keep, small ranges are merged again.`,
+The ranges are equal if the characters that follow the prefix are drawn evenly from --alphabet. If the prefix already has
+keys, --by-data divides them equally. For other keys, choose the bounds with pontoon range split, and then run
+pontoon range scatter. After --keep, small ranges are merged again.`,
 		Example: `  pontoon range presplit /users/ --ranges 32
-  pontoon range presplit /blobs/ --ranges 256 --alphabet hex --keep 72h`,
-		Args:              tenant.OrPrefix,
+  pontoon range presplit /blobs/ --ranges 256 --alphabet hex --keep 72h
+  pontoon range presplit /orders/ --ranges 16 --by-data`,
+		Args:              o.tenant.OrPrefix,
 		ValidArgsFunction: cli.NoFile,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			prefix, err := parseScatterPrefix(args)
-			if err != nil {
-				return err
-			}
-			if ranges < 2 || ranges > presplitMax {
-				return &cli.UsageError{Err: fmt.Errorf("invalid --ranges %d: expected 2 to %d", ranges, presplitMax)}
-			}
-			if keep < time.Second {
-				return &cli.UsageError{Err: fmt.Errorf("invalid --keep %v: expected at least 1s", keep)}
-			}
-			digits := cmp.Or(alphabets[alphabet], alphabet)
-			if cli.SplitKeys(nil, digits, ranges) == nil {
-				return &cli.UsageError{Err: fmt.Errorf("invalid --alphabet %q: expected a name or at least two different characters", alphabet)}
-			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				if err := tenant.Resolve(ctx, a, &prefix); err != nil {
-					return err
-				}
-				return presplit(ctx, &o, cmd, a, []byte(prefix), cli.SplitKeys([]byte(prefix), digits, ranges), keep)
-			})
-		},
+		RunE:              o.run,
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, true)
-	tenant.Register(cmd, "use the prefix of this tenant")
-	cmd.Flags().IntVar(&ranges, "ranges", 0, "number of ranges to split the prefix into")
-	cmd.Flags().StringVar(&alphabet, "alphabet", "alphanumeric",
+	o.RegisterWithOutput(cmd, &o.view)
+	o.tenant.Register(cmd, "use the prefix of this tenant")
+	fs := cmd.Flags()
+	fs.BoolVar(&o.NoWait, "no-wait", false, "start the operation and exit without waiting for it to finish")
+	fs.IntVar(&o.ranges, "ranges", 0, "number of ranges to split the prefix into")
+	fs.StringVar(&o.alphabet, "alphabet", "alphanumeric",
 		"characters that follow the prefix: alphanumeric (0-9, a-z), hex, digits, bytes, or the characters themselves")
-	cmd.Flags().DurationVar(&keep, "keep", 24*time.Hour, "how long the ranges are not merged, even if they are empty")
+	fs.BoolVar(&o.byData, "by-data", false, "give each range as many of the existing keys; needs permission to read them")
+	fs.DurationVar(&o.keep, "keep", 24*time.Hour, "how long the ranges are not merged, even if they are empty")
 	cli.Complete(cmd, "alphabet", slices.Sorted(maps.Keys(alphabets))...)
 	return cmd
+}
+
+func (o *presplitOptions) run(cmd *cobra.Command, args []string) error {
+	prefix, err := parseScatterPrefix(args)
+	digits := cmp.Or(alphabets[o.alphabet], o.alphabet)
+	switch err = cmp.Or(err, o.view.CheckOutput()); {
+	case err != nil:
+		return err
+	case o.ranges < 2 || o.ranges > presplitMax:
+		return &cli.UsageError{Err: fmt.Errorf("invalid --ranges %d: expected 2 to %d", o.ranges, presplitMax)}
+	case o.keep < time.Second:
+		return &cli.UsageError{Err: fmt.Errorf("invalid --keep %v: expected at least 1s", o.keep)}
+	case o.byData && cmd.Flags().Changed("alphabet"):
+		return &cli.UsageError{Err: errors.New("expected either --by-data or --alphabet")}
+	case cli.SplitKeys(nil, digits, o.ranges) == nil:
+		return &cli.UsageError{Err: fmt.Errorf("invalid --alphabet %q: expected a name or at least two different characters", o.alphabet)}
+	}
+	out := cmd.OutOrStdout()
+	if !o.view.IsTable() {
+		cmd.SetOut(cmd.ErrOrStderr())
+	}
+	return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+		if err := o.tenant.Resolve(ctx, a, &prefix); err != nil {
+			return err
+		}
+		keys := cli.SplitKeys([]byte(prefix), digits, o.ranges)
+		if !o.byData {
+			warnOfSkew(ctx, cmd.ErrOrStderr(), a.KV, prefix, keys)
+		} else if keys, err = quantileKeys(ctx, a.KV, prefix, o.ranges); err != nil {
+			return err
+		}
+		result := &presplitResult{Prefix: keyfile.KeyOf([]byte(prefix)), DryRun: o.DryRun}
+		for _, key := range keys {
+			result.SplitKeys = append(result.SplitKeys, keyfile.KeyOf(key))
+		}
+		if err := presplit(ctx, &o.ChangeOptions, cmd, a, []byte(prefix), keys, o.keep); err != nil {
+			return err
+		}
+		return o.view.Write(out, cmd.ErrOrStderr(), result)
+	})
+}
+
+// quantileKeys returns the keys that divide those of a prefix into n equal parts.
+func quantileKeys(ctx context.Context, kv pb.KVClient, prefix string, n int) (keys [][]byte, _ error) {
+	span := bulk.Prefix([]byte(prefix))
+	all, err := kv.Range(ctx, &pb.RangeRequest{Key: span.Start, RangeEnd: span.End, CountOnly: true})
+	if status.Code(err) == codes.PermissionDenied {
+		return nil, errors.New("permission denied: --by-data needs a role that may read the prefix")
+	} else if err != nil {
+		return nil, err
+	}
+	if all.Count < int64(n) {
+		return nil, fmt.Errorf("cannot divide %s into %d ranges: lower --ranges, or omit --by-data", humanize.Count(int(all.Count), "key"), n)
+	}
+	var seen int64
+	err = bulk.Scan{Span: span, Revision: all.Header.Revision, KeysOnly: true}.Each(ctx, kv, func(kv *mvccpb.KeyValue) error {
+		if next := int64(len(keys)+1) * all.Count / int64(n); seen == next {
+			keys = append(keys, bytes.Clone(kv.Key))
+		}
+		seen++
+		return nil
+	})
+	return keys, err
+}
+
+// warnOfSkew warns if the prefix has enough keys for all ranges, but no split key lies among them. It is silent for a
+// user who may not read them.
+func warnOfSkew(ctx context.Context, w io.Writer, kv pb.KVClient, prefix string, keys [][]byte) {
+	ctx, cancel := context.WithTimeout(ctx, cli.WarningTimeout)
+	defer cancel()
+	span := bulk.Prefix([]byte(prefix))
+	all, err := kv.Range(ctx, &pb.RangeRequest{Key: span.Start, RangeEnd: span.End, Limit: 1, KeysOnly: true})
+	if err != nil || all.Count <= int64(len(keys)) {
+		return
+	}
+	others := int64(0)
+	if next := slices.IndexFunc(keys, func(key []byte) bool { return bytes.Compare(key, all.Kvs[0].Key) > 0 }); next >= 0 {
+		rest, err := kv.Range(ctx, &pb.RangeRequest{Key: keys[next], RangeEnd: span.End, CountOnly: true})
+		if err != nil {
+			return
+		}
+		others = rest.Count
+	}
+	if others == 0 {
+		fmt.Fprintf(w, "warning: all %s of the prefix would be in one of its ranges; --by-data divides them equally\n",
+			humanize.Count(int(all.Count), "key"))
+	}
 }
 
 // parseScatterPrefix returns "" if --tenant replaces the argument.

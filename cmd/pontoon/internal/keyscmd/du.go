@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -22,6 +23,7 @@ type usageOptions struct {
 	scope
 	depth, limit int
 	revision     int64
+	estimate     bool
 }
 
 func newUsageCommand() *cobra.Command {
@@ -31,8 +33,9 @@ func newUsageCommand() *cobra.Command {
 		Use:   "du [PREFIX]",
 		Short: "Show which directories under a prefix are largest",
 		Long: `Show the number of keys and their size for a prefix, and for its largest directories. The size is the exact sum
-of keys and values at one revision, without history, compression or replicas. The command reads every value.`,
-		Example: "  pontoon keys du\n  pontoon keys du /registry/ --depth 2",
+of keys and values at one revision, without history, compression or replicas. The command reads every value,
+unless --estimate takes the figures from the statistics of the ranges.`,
+		Example: "  pontoon keys du\n  pontoon keys du /registry/ --depth 2 --estimate",
 		Args:    optionalPrefix,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := cmp.Or(o.parse(args), checkLimit(o.limit), checkRevisionFlag(cmd, "revision", o.revision)); err != nil {
@@ -41,7 +44,17 @@ of keys and values at one revision, without history, compression or replicas. Th
 			if o.depth < 0 {
 				return &cli.UsageError{Err: fmt.Errorf("invalid --depth %d: expected 0 or more", o.depth)}
 			}
+			if o.estimate && o.revision != 0 {
+				return &cli.UsageError{Err: errors.New("--estimate cannot be combined with --revision: the statistics have no history")}
+			}
 			return o.Show(cmd, func(ctx context.Context, c *cli.Conn) (cli.Answer, error) {
+				if err := o.resolve(ctx, c, cmd.ErrOrStderr()); err != nil {
+					return nil, err
+				}
+				if o.estimate {
+					report, err := o.estimateUsage(ctx, c)
+					return report, o.explainDenial(err, "read")
+				}
 				return o.measure(ctx, c, cmd.ErrOrStderr())
 			})
 		},
@@ -51,15 +64,13 @@ of keys and values at one revision, without history, compression or replicas. Th
 	o.register(cmd)
 	fs := cmd.Flags()
 	fs.IntVar(&o.depth, "depth", 1, "levels of directories to show")
-	fs.IntVar(&o.limit, "limit", 20, "maximum number of directories")
+	fs.IntVarP(&o.limit, "limit", "n", 20, "maximum number of directories")
+	fs.BoolVar(&o.estimate, "estimate", false, "estimate the figures at once, without reading the keys")
 	fs.Int64Var(&o.revision, "revision", 0, "revision to read (default: the current one)")
 	return cmd
 }
 
 func (o *usageOptions) measure(ctx context.Context, c *cli.Conn, stderr io.Writer) (*usageReport, error) {
-	if err := o.resolve(ctx, c, stderr); err != nil {
-		return nil, err
-	}
 	revision, err := o.fixRevision(ctx, c, o.revision)
 	if err != nil {
 		return nil, o.explainDenial(err, "read")
@@ -75,14 +86,8 @@ func (o *usageOptions) measure(ctx context.Context, c *cli.Conn, stderr io.Write
 	if err != nil {
 		return nil, o.explainRead(ctx, c, revision, err)
 	}
-	sums.finish()
-	report := &usageReport{Revision: revision, Total: sums.total.row(), Directories: []usageRow{}, Omitted: sums.omitted}
-	report.Direct = usageRow{Keys: sums.direct.keys, Bytes: sums.direct.bytes, text: "(in no directory)"}
-	for _, dir := range sums.largest {
-		report.Directories = append(report.Directories, dir.row())
-	}
 	fmt.Fprintf(stderr, "Read %s at revision %d.\n", count(sums.total.keys, "key"), revision)
-	return report, nil
+	return sums.report(revision), nil
 }
 
 // directory is the sum of the keys with a prefix.
@@ -170,6 +175,17 @@ func (s *directorySums) finish() {
 	s.keepLargest()
 }
 
+// report must follow the last add.
+func (s *directorySums) report(revision int64) *usageReport {
+	s.finish()
+	report := &usageReport{Revision: revision, Total: s.total.row(), Directories: []usageRow{}, Omitted: s.omitted}
+	report.Direct = usageRow{Keys: s.direct.keys, Bytes: s.direct.bytes, text: "(in no directory)"}
+	for _, dir := range s.largest {
+		report.Directories = append(report.Directories, dir.row())
+	}
+	return report
+}
+
 // usageReport is the answer of du.
 type usageReport struct {
 	Revision    int64      `json:"revision"`
@@ -177,7 +193,13 @@ type usageReport struct {
 	Directories []usageRow `json:"directories"`
 	Direct      usageRow   `json:"direct"`  // the keys that are in no directory below the prefix
 	Omitted     int64      `json:"omitted"` // smaller directories beyond --limit
+
+	Estimated bool     `json:"estimated,omitempty"`
+	Unlisted  []string `json:"warnings,omitempty"` // about directories that an estimate has not looked at
 }
+
+// Warnings implements cli.Warner.
+func (r *usageReport) Warnings() []string { return r.Unlisted }
 
 type usageRow struct {
 	Prefix       *string `json:"prefix,omitempty"`
@@ -200,8 +222,12 @@ func (r *usageReport) Print(w io.Writer, wide bool) error {
 	if r.Direct.Keys > 0 {
 		rows = append(rows, r.Direct)
 	}
+	about := ""
+	if r.Estimated {
+		about = "~"
+	}
 	for _, row := range rows {
-		table.Row(row.text, humanize.Number(int(row.Keys)), humanize.Bytes(uint64(row.Bytes)))
+		table.Row(row.text, about+humanize.Number(int(row.Keys)), about+humanize.Bytes(uint64(row.Bytes)))
 	}
 	if err := table.End(); err != nil || r.Omitted == 0 {
 		return err
