@@ -43,6 +43,19 @@ var (
 var (
 	_ []grpc.DialOption = client.Options()
 	_                   = codes.Unavailable
+
+	listing client.ListRequest
+	page    client.Page
+	entry   client.Entry
+
+	_ func(context.Context, grpc.ClientConnInterface, client.ListRequest) (*client.Page, error) = client.List
+
+	_ error          = client.ErrListUnsupported
+	_ []client.Entry = page.Entries
+	_ bool           = entry.Directory
+	_ int            = listing.Limit
+	_                = []string{listing.Prefix, listing.Separator, listing.From, page.Next, entry.Key}
+	_                = []int64{listing.Revision, page.Revision, entry.ValueSize, entry.ModRevision}
 )
 
 // raft-library.md
