@@ -88,7 +88,7 @@ func (n *fakeNode) newDeps(t testing.TB) Deps {
 	adoptions.Update(nil, time.Now())
 	memory := budget.New(0)
 	return Deps{
-		Ranges: n, Directory: fakeDirectory{n.c.Cluster}, Cluster: fakeBook{n}, Store: fakeStore{},
+		Ranges: n, Directory: fakeDirectory{n.c.Cluster}, Cluster: fakeBook{n}, Store: fakeStore{n.ID},
 		Txner: clienttest.NoTxns{}, Leases: leases, Watch: noWatches{}, Backup: noBackup{}, Audit: log,
 		Placement: newFakePlacement(n.c), Tokens: newFakePlacement(n.c), Splits: n,
 		Auth:    &Auth{Store: guardtest.New(t).Node(), Tokens: guardtest.Tokens(t), Passwords: guardtest.Passwords()},
@@ -276,14 +276,12 @@ func (fakeBook) InService(context.Context) error { return nil }
 
 func (fakeBook) Held(context.Context) (ids.Revision, error) { return 0, nil }
 
-type fakeStore struct{}
+type fakeStore struct{ node ids.NodeID }
 
 func (fakeStore) Size() (int64, int64)          { return 1000, 900 }
 func (fakeStore) Compact(context.Context) error { return nil }
 func (fakeStore) SizeLimit() int64              { return 0 }
 func (fakeStore) SpanBytes(ids.Span) int64      { return 0 }
-
-func (fakeStore) RevisionAt(time.Time) (ids.Revision, time.Time) { return 0, time.Time{} }
 
 var errFake = status.Error(codes.Unimplemented, "fake: not implemented")
 
