@@ -18,8 +18,23 @@ import (
 
 // ordered reports whether a key keeps its rank. Kubernetes compares only the revisions of one object.
 func (s *Spec) ordered(kv *mvccpb.KeyValue) bool {
-	kubernetes := bytes.HasPrefix(kv.Value, []byte("k8s\x00")) || bytes.HasPrefix(kv.Value, []byte("k8s:enc:"))
-	return !kubernetes && (!s.Unordered || kv.Lease != 0)
+	return !IsKubernetesObject(kv.Value) && (!s.Unordered || kv.Lease != 0)
+}
+
+// IsKubernetesObject recognizes the values that an apiserver stores as protobuf, or encrypted.
+func IsKubernetesObject(value []byte) bool {
+	return bytes.HasPrefix(value, []byte("k8s\x00")) || isEncrypted(value)
+}
+
+func isEncrypted(value []byte) bool { return bytes.HasPrefix(value, []byte("k8s:enc:")) }
+
+// CheckRenaming returns an error if a value may be unreadable under another key. namespaceFlags lead to a namespace.
+func CheckRenaming(key string, value []byte, namespaceFlags string) error {
+	if !isEncrypted(value) {
+		return nil
+	}
+	return fmt.Errorf("the value of %q is encrypted by Kubernetes, which may not decrypt it under another key: keep "+
+		"the prefix, if necessary in a namespace (%s), or pass --allow-encrypted", key, namespaceFlags)
 }
 
 const (

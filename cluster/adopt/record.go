@@ -134,9 +134,8 @@ func (s *Spec) checkKey(kv *mvccpb.KeyValue) error {
 	switch {
 	case s.As == s.Namespace && len(kv.Key) == 0:
 		return fmt.Errorf("the key %q would become empty: choose another --as", s.Prefix)
-	case s.renames() && !s.AllowEncrypted && bytes.HasPrefix(kv.Value, []byte("k8s:enc:")):
-		return fmt.Errorf("the value of %q is encrypted by Kubernetes, which may not decrypt it under another key: keep "+
-			"the prefix, if necessary in a namespace (--tenant or --for-user), or pass --allow-encrypted", s.Prefix+string(kv.Key))
+	case s.renames() && !s.AllowEncrypted:
+		return CheckRenaming(s.Prefix+string(kv.Key), kv.Value, "--tenant or --for-user")
 	}
 	return nil
 }
