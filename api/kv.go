@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/api/inflight"
 	"github.com/pontoon-kv/pontoon/api/sendbuf"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/namespace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -46,6 +47,8 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	limits, adopter := s.svc.cfg.Limits, gate.FromAdopter(r)
 	if adopter {
 		limits.MaxRequestBytes += gate.RecordBytesMax
+	} else {
+		limits.MaxRequestBytes += guardAllowance(ctx, r)
 	}
 	if err := checkTxn(ctx, r, limits); err != nil {
 		return nil, err
@@ -57,6 +60,20 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 		return gate.Commit(ctx, r, s.txn)
 	}
 	return s.txn(ctx, r)
+}
+
+// guardAllowance returns by how much a bulk write of a single key may exceed the size limit. Its guard repeats the key,
+// so it could otherwise not restore a value that a Put has stored.
+func guardAllowance(ctx context.Context, r *pb.TxnRequest) int {
+	const framingBytes = 64
+	if len(r.Compare) != 1 || len(r.Success) != 1 || len(r.Failure) != 0 {
+		return 0
+	}
+	put := r.Success[0].GetRequestPut()
+	if put == nil || binding.Of(ctx, r) == nil {
+		return 0
+	}
+	return min(proto.Size(r)-proto.Size(put), len(put.Key)+framingBytes)
 }
 
 // txn serves a request that has passed the checks.
