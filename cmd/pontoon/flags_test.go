@@ -66,12 +66,17 @@ func TestNumericFlags(t *testing.T) {
 	}
 }
 
-// TestOutputFileFlags: commands that write a file take both names for it.
+// TestOutputFileFlags: commands that write a file take both names for its path, but no format and no dash.
 func TestOutputFileFlags(t *testing.T) {
-	for _, path := range []string{"backup restore", "salvage", "debug bundle"} {
-		c, _, _ := newRootCommand().Find(strings.Fields(path))
-		if out := c.Flags().Lookup("out"); out == nil || out != c.Flags().Lookup("output") {
-			t.Errorf("%s: --out and --output differ", path)
+	for _, path := range []string{"backup restore", "salvage", "debug bundle", "keys dump"} {
+		for arg, want := range map[string]string{
+			"--out=json": "json", "--output=a.db": "a.db", "--output=/a": "/a", "--output=json": "", "--output=jsonl": "", "--out=-": "",
+		} {
+			c, _, _ := newRootCommand().Find(strings.Fields(path))
+			err := c.ParseFlags([]string{arg})
+			if got := c.Flags().Lookup("out").Value.String(); got != want {
+				t.Errorf("%s %s names the file %q, want %q; error: %v", path, arg, got, want, err)
+			}
 		}
 	}
 }

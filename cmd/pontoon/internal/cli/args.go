@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -51,12 +52,44 @@ func OneArg(what string) cobra.PositionalArgs {
 	}
 }
 
-// AliasFlag lets a command take a flag by the name that similar commands have for it.
+// AliasFlag lets alias stand for the flag that names a command's output file. Other commands take a format under that
+// alias, so its value names the file only if it has a dot or a slash. If alias is already a flag, that gets the other
+// values. Neither flag takes "-" for a file name.
 func AliasFlag(cmd *cobra.Command, alias, name string) {
-	cmd.Flags().SetNormalizeFunc(func(_ *pflag.FlagSet, given string) pflag.NormalizedName {
-		if given == alias {
-			given = name
-		}
-		return pflag.NormalizedName(given)
-	})
+	fs := cmd.Flags()
+	file := fs.Lookup(name)
+	file.Value = filePath{file.Value}
+	hasFormats := fs.Lookup(alias) != nil
+	if !hasFormats {
+		fs.String(alias, "", "alias for --"+name)
+		fs.Lookup(alias).Hidden = true
+	}
+	f := fs.Lookup(alias)
+	f.Value = formatOrPath{Value: f.Value, flags: fs, fileFlag: name, hasFormats: hasFormats}
+}
+
+type filePath struct{ pflag.Value }
+
+func (v filePath) Set(path string) error {
+	if path == "-" {
+		return errors.New("expected the path of a file, not standard output")
+	}
+	return v.Value.Set(path)
+}
+
+type formatOrPath struct {
+	pflag.Value
+	flags      *pflag.FlagSet
+	fileFlag   string
+	hasFormats bool
+}
+
+func (v formatOrPath) Set(value string) error {
+	switch {
+	case value == "" || strings.ContainsAny(value, "./"):
+		return v.flags.Set(v.fileFlag, value)
+	case v.hasFormats && slices.Contains(Formats, value):
+		return v.Value.Set(value)
+	}
+	return fmt.Errorf("not a format that this flag accepts: to name a file, use --%s", v.fileFlag)
 }
