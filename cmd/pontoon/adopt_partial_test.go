@@ -48,6 +48,13 @@ func TestUnfinishedAdoptionIsNotRead(t *testing.T) {
 		wantRefused("the tenant's own snapshot", blue.saveOwn("own.db"))
 		h.run(1, "snapshot save $DIR/blue.db --tenant blue", "being adopted")
 		h.run(1, "backup restore $DIR/before --tenant blue --dry-run", "being adopted")
+		h.run(1, "keys dump /blue/", "being adopted")
+		h.run(0, "keys dump /blue/ --force", "Dumped 4 keys")
+		h.run(0, "keys dump /green/", "Dumped 1 key")
+		h.run(1, "keys dump /blue/ --from $DIR/during", "was not cut")
+		h.run(1, "keys undo /blue/ --to 2 --dry-run", "being adopted")
+		h.put("/a", "before the closed prefix")
+		h.run(1, `keys rm "" --all --yes --rate 10`, `\A[^%]*being adopted`)
 
 		h.run(0, "snapshot save $DIR/during.db", "")
 		h.run(1, "adopt start c --from-snapshot $DIR/during.db --prefix /blue/q/ --as /c/ --new-lease-ids --dry-run", "was not cut")

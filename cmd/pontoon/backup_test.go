@@ -100,21 +100,21 @@ func TestBackup(t *testing.T) {
 	r.says(`restored: the same`, 0, "backup", "list", place)
 
 	at := fmt.Sprint("--revision=", good)
-	preview := `1 key to create, 5 to restore, 1 to delete \(only with --delete\), 144 unchanged, 1 skipped `
+	preview := `(?s)5 newer values will be replaced.\nWill create 1 key and replace 5 keys:.*wanted: 144 keys.*1 key absent.*Skipped: 1 key with a lease`
 	now := r.state("app/")
 	r.says(preview, 0, "backup", "restore", place, "--prefix=app/", at, "--dry-run")
 	if got := r.state("app/"); got != now {
 		t.Errorf("--dry-run has changed %q to %q", now, got)
 	}
 	r.says(`without a terminal`, 2, "backup", "restore", place, "--prefix=app/", at)
-	r.says(`7 keys restored`, 0, "backup", "restore", place, "--prefix=app/", at, "--delete", "--yes")
+	r.says(`Created 1 key and replaced 5 keys and deleted 1 key`, 0, "backup", "restore", place, "--prefix=app/", at, "--delete", "--yes")
 	got := r.state("app/")
 	if strings.Count(got, "=old ") != 150 || !strings.HasSuffix(got, "app/lock=mine ") {
 		t.Errorf("after the restore: %s", got)
 	}
-	r.says(`0 keys to create, 0 to restore, 0 to delete, 150 unchanged`, 0,
+	r.says(`Nothing to change.\nAlready as wanted: 150 keys`, 0,
 		"backup", "restore", place, "--prefix=app/", at)
-	r.says(`0 keys to create, 0 to restore, 0 to delete, 155 unchanged`, 0,
+	r.says(`Nothing to change.\nAlready as wanted: 155 keys`, 0,
 		"backup", "restore", place, "--prefix=", at)
 	r.says(`revision \d+, `, 0, "backup", "restore", place, "--output="+place+".db")
 	if info, err := os.Stat(place + ".db"); err != nil || info.Size()%512 != 32 {

@@ -66,7 +66,7 @@ func TestKeys(t *testing.T) {
 
 		h.run(2, `keys rm "" --yes`, "--all")
 		h.run(1, "keys rm /a/ --yes --as-of 99999999999", "only at revision")
-		h.run(3, fmt.Sprint("keys rm /b/ --yes --as-of ", first), "2 keys left alone")
+		h.run(3, fmt.Sprint("keys rm /b/ --yes --as-of ", first), "2 conflicts: 2 keys written after")
 		var out strings.Builder
 		if code := h.keys("", &out, "rm", "/a/", "--yes"); code != 0 || !strings.Contains(out.String(), "1 key with a lease, which undo") {
 			t.Errorf("rm exited with %d:\n%s", code, &out)
@@ -163,6 +163,8 @@ func TestKeysSpareSuccessor(t *testing.T) {
 		h.run(0, resume, "Created 1 key")
 		h.delete("blue")
 		h.create("blue")
+		h.run(3, resume, `"k" \(deleted\)`)
+		h.writeFile("f", `{"key":"k2","value":"old"}`)
 		h.run(1, resume, "tenant blue was created after --as-of")
 		h.as("blue").wantKeys("")
 	})

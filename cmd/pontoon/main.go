@@ -32,7 +32,7 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 }
 
 func newRootCommand() *cobra.Command {
-	backups := append(backupcmd.Commands(servercmd.NewRestoreCommand()), adoptcmd.Command())
+	backups := append(backupcmd.Commands(servercmd.NewRestoreCommand(), keyscmd.Restore), adoptcmd.Command())
 	admin := append(admincmd.Commands(), keyscmd.Command(), cli.ContextCommand())
 	return cli.NewRoot(slices.Concat(servercmd.Commands(), admin, backups)...)
 }

@@ -51,7 +51,7 @@ func TestRestoreAsksForUsers(t *testing.T) {
 	h.run(1, restore+" --out $DIR/f --dry-run", refusal)
 	h.run(0, restore+" --out $DIR/earlier --users-from earlier", "")
 	h.run(0, restore+" --out $DIR/prefix --prefix /secret", "1 key")
-	h.run(0, restore+" --prefix /secret", "1 unchanged")
+	h.run(0, restore+" --prefix /secret", "Already as wanted: 1 key")
 	h.run(2, restore+" --prefix /secret --users-from later", "whole cluster")
 
 	users, err := filepath.Glob(filepath.Join(backups, "data", "*", "users-*"))

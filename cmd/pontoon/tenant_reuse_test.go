@@ -108,7 +108,7 @@ func TestSameCustomerKeepsKeys(t *testing.T) {
 		h.run(0, "tenant create blue", "1.0 GiB, 9 keys")
 
 		h.run(0, "tenant delete blue --yes", "")
-		h.run(0, "backup restore $DIR/b --prefix /blue/ --yes", "1 key restored")
+		h.run(0, "backup restore $DIR/b --prefix /blue/ --yes", "(Created|Replaced) 1 key")
 		revive().wantKeys("k=2")
 
 		h.put("/other/k", "1")
@@ -136,7 +136,7 @@ func TestUnnamedSuccessorGetsNoOldKeys(t *testing.T) {
 		h.run(1, restore, "predates tenant /blue/.*--force")
 		h.run(1, restore+" --out $DIR/f", "predates tenant /blue/.*--force")
 		h.as("next").wantKeys("")
-		h.run(0, restore+" --force", "1 key restored")
+		h.run(0, restore+" --force", "(Created|Replaced) 1 key")
 		h.as("next").wantKeys("k=1")
 	})
 }

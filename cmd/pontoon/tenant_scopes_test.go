@@ -219,7 +219,7 @@ func TestRestoreSparesNeighbors(t *testing.T) {
 		h.run(2, restore+"--tenant=", "invalid --tenant")
 		h.run(2, restore+"--tenant t1 --prefix a", "mutually exclusive")
 		h.run(1, restore+"--tenant t2", "t2")
-		h.run(0, restore+"--tenant t1", "12 keys restored")
+		h.run(0, restore+"--tenant t1", "Created 12 keys")
 		h.delete("t1")
 		h.run(1, restore+"--prefix /t1", "ambiguous")
 		h.as("t10").wantKeys("a=new b=new")
@@ -265,8 +265,8 @@ func TestRecreatedTenantInBackups(t *testing.T) {
 			h.wantValues("f", want)
 		}
 		h.run(0, restore(after, "--tenant blue --output $DIR/f"), "and 1 lease")
-		h.run(0, restore(after, "--tenant blue"), "1 key restored")
-		h.run(0, restore(before, "--tenant blue --force"), "1 key restored")
+		h.run(0, restore(after, "--tenant blue"), "(Created|Replaced) 1 key")
+		h.run(0, restore(before, "--tenant blue --force"), "(Created|Replaced) 1 key")
 
 		for at, want := range map[int64]string{before: "k=<<old2>>", after: "k=<<new1>>", last: "k=<<new2>>"} {
 			blue := h.restored(at).as("blue")
@@ -341,10 +341,10 @@ func TestRestoreSparesSuccessor(t *testing.T) {
 		for _, prefix := range []string{"/blue/", "/red/"} {
 			plain.run(1, restore+prefix+" --dry-run", "created, deleted or replaced")
 			plain.run(1, restore+prefix, "created, deleted or replaced")
-			plain.run(0, restore+prefix+" --force", "1 key restored")
+			plain.run(0, restore+prefix+" --force", "(Created|Replaced) 1 key")
 		}
 		h.delete("blue")
-		plain.run(0, restore+"/blue/", "1 key restored")
+		plain.run(0, restore+"/blue/", "(Created|Replaced) 1 key")
 	})
 }
 

@@ -27,9 +27,6 @@ import (
 
 // checkExportedAdoptions returns an error if a file of a prefix would have keys of an unfinished adoption.
 func checkExportedAdoptions(ctx context.Context, a *archive.Archive, p *archive.Point, prefix string) error {
-	if prefix == "" {
-		return nil
-	}
 	then, err := unfinishedAt(ctx, a, p)
 	if err != nil {
 		return err

@@ -19,7 +19,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func newBackupCommand() *cobra.Command {
+func newBackupCommand(inPlace Restorer) *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "backup",
 		Short: "Create, schedule and restore backups in a directory or S3 bucket",
@@ -35,7 +35,7 @@ instance role, or ?credentials=anonymous for unsigned requests.`,
   pontoon backup list s3://backups/prod
   pontoon backup restore /mnt/backups --prefix /app/ --at 21:30 --dry-run`,
 	}, newBackupCreateCommand(), newBackupScheduleCommand(), newBackupListCommand(), newBackupVerifyCommand(),
-		newBackupRestoreCommand(), newBackupPruneCommand())
+		newBackupRestoreCommand(inPlace), newBackupPruneCommand())
 }
 
 const archiveArg = "the backup location (a directory or s3://BUCKET/PREFIX)"

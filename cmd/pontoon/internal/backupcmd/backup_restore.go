@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/backup"
@@ -18,43 +17,43 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/setting"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"github.com/spf13/cobra"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
+// Restore is a restore of keys into the running cluster.
+type Restore struct {
+	bulk.Flags
+	From                 Origin
+	Prefix               []byte // empty if From has a tenant
+	Deletions, Unordered bool
+}
+
+// Restorer performs a Restore. Package keyscmd has it, because keys undo does the same.
+type Restorer func(*cobra.Command, *Restore) error
+
 // restoreOptions are the flags of backup restore.
 type restoreOptions struct {
-	cli.ChangeOptions
-	scope     backup.Scope
+	Restore
 	output    string
-	at        string
-	revision  int64
-	identity  string
-	deletions bool
-	tenant    string
-	force     bool
 	usersFrom archive.UsersFrom
 
 	withoutSettings bool
 }
 
-func newBackupRestoreCommand() *cobra.Command {
+func newBackupRestoreCommand(inPlace Restorer) *cobra.Command {
 	o := &restoreOptions{}
 	cmd := &cobra.Command{
 		Use:   "restore LOCATION (--prefix PREFIX | --tenant NAME | --out FILE)",
 		Short: "Restore keys to a point in time, or export a backup as a snapshot file",
-		Long: `With only --prefix or --tenant, restore those keys in the running cluster. The command shows the changes and
-asks for confirmation. It skips keys that have a lease or that are modified during the restore. Keys that did not
-exist at the restore point are deleted only with --delete.
+		Long: `With only --prefix or --tenant, restore those keys in the running cluster, as pontoon keys undo --overwrite
+does. It replaces newer values, but deletes newer keys only with --delete. The command shows the changes and asks for
+confirmation. It skips keys that had a lease, and exits with 3 if it leaves others alone because clients have changed
+them during the restore.
 
 With --out, write the entire store to a snapshot file, from which pontoon import or etcdutl can create a new
 cluster. Pass --bump-revision 1000000000000 --mark-compacted to pontoon import, so that clients that have seen later
@@ -66,41 +65,28 @@ users or roles.`,
   pontoon backup restore /mnt/backups --tenant blue --out blue.db`,
 		Args: cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := o.parseTarget(cmd); err != nil {
+			if err := cmp.Or(o.Check(cmd), o.parseTarget(cmd), o.From.Check(cmd)); err != nil {
 				return err
 			}
-			if err := o.checkPointInTime(cmd); err != nil {
-				return err
-			}
-			a, err := OpenArchive(args[0], o.identity)
-			if err != nil {
+			o.From.Location, o.From.Force = args[0], o.Force
+			if err := o.From.Open(); err != nil {
 				return err
 			}
 			if o.output != "" {
-				return o.writeFile(cmd, a)
+				return o.writeFile(cmd, o.From.archive)
 			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, c *cli.Conn) error {
-				err := o.putBack(ctx, cmd, a, c)
-				if errors.Is(err, binding.ErrChanged) {
-					return errTenantsChanged
-				}
-				return err
-			})
+			return inPlace(cmd, &o.Restore)
 		},
 	}
-	o.Register(cmd, false)
-	o.Needs = cli.NoRole
+	o.Register(cmd, "the keys predate their tenant, the prefix is ambiguous, or the history since --as-of is compacted")
+	o.From.Register(cmd, "revision", "the latest backup")
 	fs := cmd.Flags()
-	fs.StringVar(&o.scope.Prefix, "prefix", "", "restore only the keys with this prefix (empty: all keys, in the running cluster)")
-	fs.StringVar(&o.tenant, "tenant", "", "restore only this tenant; with --out, its keys are written as it sees them")
-	fs.BoolVar(&o.force, "force", false, "proceed even if the keys predate their tenant, or the prefix to restore in place is ambiguous")
+	fs.String("prefix", "", "restore only the keys with this prefix (empty: all keys, in the running cluster)")
+	fs.StringVar(&o.From.Tenant, "tenant", "", "restore only this tenant; with --out, its keys are written as it sees them")
 	fs.String("namespace", "", "with --out: like --prefix, but remove the prefix from the keys")
 	fs.StringVar(&o.output, "out", "", "write a snapshot file to this path instead of restoring to the cluster")
-	fs.StringVar(&o.at, "at", "",
-		"point in time to restore: 21:30, \"2026-12-18 21:30\", or 5m for five minutes ago (default: the latest backup)")
-	fs.Int64Var(&o.revision, "revision", 0, "revision to restore, instead of a point in time")
-	fs.StringVar(&o.identity, "identity", "", "path to the age identity file that decrypts the backups")
-	fs.BoolVar(&o.deletions, "delete", false, "delete keys that did not exist at the restore point")
+	fs.BoolVar(&o.Deletions, "delete", false, "delete keys that did not exist at the restore point")
+	fs.BoolVar(&o.Unordered, "unordered", false, bulk.UnorderedUsage)
 	fs.Var(&o.usersFrom, "users-from", "with --out: "+UsersFromHelp)
 	fs.BoolVar(&o.withoutSettings, "without-settings", false, "with --out: leave out quotas and placement rules")
 	cli.AliasFlag(cmd, "output", "out")
@@ -110,17 +96,21 @@ users or roles.`,
 // parseTarget checks the flags that say which keys are restored, and where.
 func (o *restoreOptions) parseTarget(cmd *cobra.Command) (err error) {
 	someKeys := slices.ContainsFunc([]string{"prefix", "namespace", "tenant"}, cmd.Flags().Changed)
+	inPlaceFlags := []string{"unordered", "rate", "as-of", "conflicts"}
+	inPlaceFlag := slices.IndexFunc(inPlaceFlags, cmd.Flags().Changed)
 	switch {
 	case o.usersFrom != "" && someKeys:
 		return &cli.UsageError{Err: errors.New("--users-from applies only to a file of the whole cluster: remove it")}
 	case o.withoutSettings && someKeys:
 		return &cli.UsageError{Err: errors.New("--without-settings applies only to a file of the whole cluster: remove it")}
-	case o.output != "" && o.deletions:
+	case o.output != "" && inPlaceFlag >= 0:
+		return &cli.UsageError{Err: fmt.Errorf("--%s does not apply to --out: remove it", inPlaceFlags[inPlaceFlag])}
+	case o.output != "" && o.Deletions:
 		return &cli.UsageError{Err: errors.New("--delete applies only to --prefix without --out: remove it")}
-	case o.output != "" && o.force && !cmd.Flags().Changed("prefix") && !cmd.Flags().Changed("namespace"):
+	case o.output != "" && o.Force && !cmd.Flags().Changed("prefix") && !cmd.Flags().Changed("namespace"):
 		return &cli.UsageError{Err: errors.New("--force does not apply to --out without --prefix or --namespace: remove it")}
 	case o.output != "":
-		o.scope, err = parseScope(cmd)
+		o.From.scope, err = parseScope(cmd)
 		return err
 	case cmd.Flags().Changed("out"): // an unset shell variable must not turn an export into a restore
 		return &cli.UsageError{Err: errors.New(`invalid --out "": expected the snapshot file to write`)}
@@ -133,146 +123,8 @@ func (o *restoreOptions) parseTarget(cmd *cobra.Command) (err error) {
 		return &cli.UsageError{Err: errors.New("specify either --prefix or --tenant (restore to the running cluster) or " +
 			"--out (write a snapshot file)")}
 	}
-	o.scope.Prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), o.scope.Prefix)
+	o.Prefix = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), cmd.Flags().Lookup("prefix").Value.String()))
 	return nil
-}
-
-// checkPointInTime rejects values that would silently select the last backup, such as an unset shell variable.
-func (o *restoreOptions) checkPointInTime(cmd *cobra.Command) error {
-	switch {
-	case o.at != "" && o.revision != 0:
-		return &cli.UsageError{Err: errors.New("--at and --revision are mutually exclusive")}
-	case o.revision < 0:
-		return &cli.UsageError{Err: fmt.Errorf("invalid --revision %d: expected a positive number", o.revision)}
-	case cmd.Flags().Changed("at"):
-		if _, err := cli.ParseMoment(o.at, time.Now()); err != nil {
-			return &cli.UsageError{Err: fmt.Errorf("--at: %w", err)}
-		}
-	}
-	return nil
-}
-
-// point finds the point in time to restore, and prints it.
-func (o *restoreOptions) point(cmd *cobra.Command, a *archive.Archive, span ids.Span) (*archive.Point, error) {
-	p, text, err := FindPoint(cmd.Context(), a, span, o.at, o.revision)
-	if err == nil {
-		fmt.Fprintln(cmd.OutOrStdout(), text)
-	}
-	return p, err
-}
-
-// putBack restores keys into the running cluster.
-func (o *restoreOptions) putBack(
-	ctx context.Context, cmd *cobra.Command, a *archive.Archive, c *cli.Conn,
-) error {
-	if o.tenant != "" {
-		s, err := lookup.One(ctx, c.GRPC, o.tenant)
-		if err != nil {
-			return err
-		}
-		o.scope.Prefix = string(s.Tenant.Prefix)
-	} else {
-		c.WarnOfTenantName(ctx, cmd.ErrOrStderr(), o.scope.Prefix, "--tenant")
-	}
-	keys := bulk.Prefix([]byte(o.scope.Prefix))
-	base, err := bulk.CurrentRevision(ctx, c.KV, keys) // first, because reading the backups may be slow
-	if err != nil {
-		return err
-	}
-	span := o.scope.Span()
-	p, err := o.point(cmd, a, span)
-	if err != nil {
-		return err
-	}
-	if o.deletions && p.Gaps.Overlaps(span) {
-		return errors.New("--delete would delete keys that this incomplete backup lacks: remove the flag, or choose a " +
-			"prefix that excludes them")
-	}
-	changes, err := o.compare(ctx, cmd, c.KV, keys, base, backupSource(ctx, a, p, span))
-	if err != nil {
-		return err
-	}
-	defer changes.Close()
-	if err := checkRestoredAdoptions(ctx, c, a, p, o.scope.Prefix, changes); err != nil {
-		return err
-	}
-	tenants, kv, err := o.checkTenants(ctx, c, a, p, changes)
-	if err != nil {
-		return err
-	}
-	out := cmd.OutOrStdout()
-	printChanges(out, changes)
-	fmt.Fprint(out, bulk.TenantsText(tenants))
-	if changes.Total() == 0 {
-		printSkipped(out, changes.Newer)
-		return nil
-	}
-	if o.DryRun {
-		if err := changes.Check(ctx, kv, bulk.FindFullQuotas(ctx, c, keys)); err != nil {
-			return bulk.ExplainNoSpace(ctx, c, keys, err)
-		}
-	}
-	if ok, err := o.Agreed(cmd); !ok {
-		return err
-	}
-	applied, err := changes.ApplyWithProgress(ctx, kv, 0, cmd.ErrOrStderr())
-	fmt.Fprintf(out, "%s restored.\n", humanize.Count(int(applied.Done()), "key"))
-	printSkipped(out, changes.Newer+applied.Changed)
-	return bulk.ExplainNoSpace(ctx, c, keys, err)
-}
-
-// backupSource returns the keys of a span at a point.
-func backupSource(ctx context.Context, a *archive.Archive, p *archive.Point, span ids.Span) bulk.Source {
-	return func(fn func(bulk.Entry) error) error {
-		var failed error
-		err := a.History(ctx, p, span, p.Revision, func(ev *kvevent.Event) bool {
-			if ev.Tombstone { // it was deleted at this very revision
-				return true
-			}
-			failed = fn(bulk.Entry{Key: ids.EtcdKey(ev.Key), Value: ev.Value, Leased: ev.Lease != 0})
-			return failed == nil
-		})
-		return cmp.Or(err, failed)
-	}
-}
-
-// compare finds the changes that restore a span.
-func (o *restoreOptions) compare(
-	ctx context.Context, cmd *cobra.Command, kv pb.KVClient, span bulk.Span, base int64, source bulk.Source,
-) (*bulk.Changes, error) {
-	counter := bulk.NewCounter(cmd.ErrOrStderr(), "compared")
-	defer counter.End()
-	opt := bulk.Options{Span: span, Base: base, Overwrite: true, Extra: bulk.CountExtra, Progress: counter.Tell}
-	if o.deletions {
-		opt.Extra = bulk.DeleteExtra
-	}
-	return bulk.Compare(ctx, kv, source, opt)
-}
-
-func printChanges(out io.Writer, c *bulk.Changes) {
-	text := fmt.Sprintf("%s to create, %d to restore, %d to delete",
-		humanize.Count(int(c.Create), "key"), c.Replace, c.Delete+c.Extra)
-	if c.Extra > 0 {
-		text += " (only with --delete)"
-	}
-	text += fmt.Sprintf(", %d unchanged", c.Same)
-	if c.Skipped > 0 {
-		text += fmt.Sprintf(", %d skipped (leased)", c.Skipped)
-	}
-	fmt.Fprintln(out, text)
-	for _, example := range c.First {
-		fmt.Fprintf(out, "  %s %s\n", example.Verb, bulk.ShortKey(example.Key))
-	}
-	if more := c.Total() - int64(len(c.First)); more > 0 {
-		fmt.Fprintf(out, "  and %d more\n", more)
-	}
-}
-
-func printSkipped(out io.Writer, conflicts int64) {
-	if conflicts > 0 {
-		fmt.Fprintf(out, "%s skipped because of concurrent changes: run the command again to review them.\n",
-			humanize.Count(int(conflicts), "key"))
-	}
 }
 
 // past opens a backup service that reads an archive at a point in time. Its temporary files go to a new directory in
@@ -319,16 +171,21 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	if dir, err := os.Stat(filepath.Dir(o.output)); err != nil || !dir.IsDir() {
 		return fmt.Errorf("%s is not a directory: create it, or choose another path", filepath.Dir(o.output))
 	}
-	p, err := o.exportPoint(cmd, a)
+	stdout := cmd.OutOrStdout()
+	if !o.View.IsTable() {
+		cmd.SetOut(cmd.ErrOrStderr()) // standard output has only the result
+	}
+	p, err := o.From.exportPoint(cmd, a)
 	if err != nil {
 		return err
 	}
-	if err := checkExportedAdoptions(cmd.Context(), a, p, o.scope.Prefix); err != nil {
-		return err
-	}
-	from := archive.Past{Archive: a, Point: p, Export: o.scope.Prefix != "", UsersFrom: o.usersFrom}
+	from := archive.Past{Archive: a, Point: p, Export: o.From.scope.Prefix != "", UsersFrom: o.usersFrom}
 	var settings map[string][]byte
-	if !from.Export {
+	if from.Export {
+		if err := checkExportedAdoptions(cmd.Context(), a, p, o.From.scope.Prefix); err != nil {
+			return err
+		}
+	} else {
 		if _, err := from.Auth(cmd.Context()); err != nil { // so that a dry run fails too
 			return ExplainUsers(err, "--users-from")
 		}
@@ -341,19 +198,17 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 		return err
 	}
 	defer remove()
+	result := &exportResult{DryRun: o.DryRun, File: o.output, Revision: int64(p.Revision), readBytes: int64(p.Bytes)}
 	if o.DryRun {
-		fmt.Fprintf(cmd.OutOrStdout(), "Dry run: %s would be read; nothing was written.\n",
-			humanize.Bytes(uint64(p.Bytes)))
-		return nil
+		return o.View.Write(stdout, cmd.ErrOrStderr(), result)
 	}
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
-	opt := backup.Options{Scope: o.scope, Progress: func(read int64) {
+	opt := backup.Options{Scope: o.From.scope, Progress: func(read int64) {
 		bar.Tell(cli.Stage{Text: "read " + humanize.Bytes(uint64(read))})
 	}}
-	var size int64
 	var contents *pontoonpb.SnapshotContents
 	err = s.Snapshot(cmd.Context(), opt, func(snap *backup.Snapshot) error {
-		size, contents = snap.Size, snap.Contents
+		result.Bytes, contents = snap.Size, snap.Contents
 		return writeSnapshot(o.output, snap)
 	})
 	bar.End()
@@ -362,10 +217,32 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	} else if err != nil {
 		return err
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.output, p.Revision, humanize.Bytes(uint64(size)))
-	printContents(cmd, o.scope, contents)
+	if err := o.View.Write(stdout, cmd.ErrOrStderr(), result); err != nil {
+		return err
+	}
+	printContents(cmd, o.From.scope, contents)
 	if !from.Export {
 		fmt.Fprintf(cmd.OutOrStdout(), "A snapshot file does not contain %s.\n", SettingsNotInFiles)
 	}
+	return nil
+}
+
+// exportResult is the answer of backup restore --out.
+type exportResult struct {
+	DryRun   bool   `json:"dryRun"`
+	File     string `json:"file"`
+	Revision int64  `json:"revision"`
+	Bytes    int64  `json:"bytes"`
+
+	readBytes int64
+}
+
+// Print implements cli.Answer.
+func (r *exportResult) Print(w io.Writer, _ bool) error {
+	if r.DryRun {
+		fmt.Fprintf(w, "Dry run: %s would be read; nothing was written.\n", humanize.Bytes(uint64(r.readBytes)))
+		return nil
+	}
+	fmt.Fprintf(w, "%s: revision %d, %s\n", r.File, r.Revision, humanize.Bytes(uint64(r.Bytes)))
 	return nil
 }

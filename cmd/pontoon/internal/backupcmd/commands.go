@@ -8,8 +8,8 @@ import (
 
 // Commands returns the top-level commands of this package. restore is `snapshot restore`, which has the
 // flags of the server.
-func Commands(restore *cobra.Command) []*cobra.Command {
+func Commands(restore *cobra.Command, inPlace Restorer) []*cobra.Command {
 	salvage := newSalvageCommand()
 	cli.AliasFlag(salvage, "output", "out")
-	return []*cobra.Command{newSnapshotCommand(restore), newBackupCommand(), salvage}
+	return []*cobra.Command{newSnapshotCommand(restore), newBackupCommand(inPlace), salvage}
 }

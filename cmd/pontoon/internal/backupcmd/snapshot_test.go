@@ -90,7 +90,7 @@ func (n *snapshotNode) serve(t *testing.T) string {
 func runLine(line, endpoints string) string {
 	var out, errs strings.Builder
 	args := append(strings.Fields(line), "--endpoints="+endpoints)
-	cli.Run(cli.NewRoot(Commands(&cobra.Command{Use: "restore"})...), args, strings.NewReader(""), &out, &errs)
+	cli.Run(cli.NewRoot(Commands(&cobra.Command{Use: "restore"}, nil)...), args, strings.NewReader(""), &out, &errs)
 	return out.String() + errs.String()
 }
 

@@ -45,10 +45,10 @@ func predates(p *archive.Point, then []*pontoonpb.AuthTenant, t *pontoonpb.AuthT
 
 // exportPoint finds the point of a snapshot file, and looks up --tenant. A name means the tenant that has it in the last
 // backup or, if it was deleted by then, at the point.
-func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*archive.Point, error) {
+func (o *Origin) exportPoint(cmd *cobra.Command, a *archive.Archive) (*archive.Point, error) {
 	ctx := cmd.Context()
-	if o.tenant == "" {
-		p, err := o.point(cmd, a, o.scope.Span())
+	if o.Tenant == "" {
+		p, err := o.findPoint(cmd, o.scope.Span())
 		if err != nil || o.scope.Prefix == "" {
 			return p, err
 		}
@@ -58,21 +58,21 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 	if err != nil {
 		return nil, fmt.Errorf("failed to look up the tenant in the last backup: %w; pass its prefix as --namespace, with --force", err)
 	}
-	t := tenancy.Find(latest, o.tenant)
+	t := tenancy.Find(latest, o.Tenant)
 	span := ids.UserSpace
 	if t != nil {
 		span = backup.Scope{Prefix: string(t.Prefix)}.Span()
 	}
-	p, err := o.point(cmd, a, span)
+	p, err := o.findPoint(cmd, span)
 	if err != nil {
 		return nil, err
 	}
 	then, err := tenantsAt(ctx, a, p)
-	switch t = cmp.Or(t, tenancy.Find(then, o.tenant)); {
+	switch t = cmp.Or(t, tenancy.Find(then, o.Tenant)); {
 	case err != nil:
 		return nil, err
 	case t == nil:
-		return nil, fmt.Errorf("the backups have no tenant %q at revision %d: check the name, or choose another point in time", o.tenant, p.Revision)
+		return nil, fmt.Errorf("the backups have no tenant %q at revision %d: check the name, or choose another point in time", o.Tenant, p.Revision)
 	case predates(p, then, t):
 		return nil, fmt.Errorf("revision %d predates tenant %s, which starts at %d: choose a later point in time; if the same "+
 			"customer has returned, export its earlier keys with --namespace %q --force", p.Revision, tenancy.Label(t), t.Start, t.Prefix)
@@ -81,12 +81,12 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 	return p, nil
 }
 
-// checkExportedPrefix rejects an export by prefix whose keys may belong to a predecessor of the prefix's last tenant.
-func (o *restoreOptions) checkExportedPrefix(cmd *cobra.Command, a *archive.Archive, p *archive.Point) error {
+// checkExportedPrefix rejects an export by prefix whose keys may belong to a tenant's neighbor or predecessor.
+func (o *Origin) checkExportedPrefix(cmd *cobra.Command, a *archive.Archive, p *archive.Point) error {
 	overlaps := func(t *pontoonpb.AuthTenant) bool { return tenancy.Overlap(t.Prefix, []byte(o.scope.Prefix)) }
 	latest, latestErr := latestTenants(cmd.Context(), a)
 	cli.WarnOfTenantName(cmd.ErrOrStderr(), latest, o.scope.Prefix, "--tenant")
-	if o.force {
+	if o.Force {
 		return nil
 	}
 	then, err := tenantsAt(cmd.Context(), a, p)
@@ -101,7 +101,7 @@ func (o *restoreOptions) checkExportedPrefix(cmd *cobra.Command, a *archive.Arch
 			return errPredates(p, t)
 		}
 	}
-	return nil
+	return lookup.CheckPrefix(slices.Concat(latest, then), o.scope.Prefix)
 }
 
 func errPredates(p *archive.Point, t *pontoonpb.AuthTenant) error {
@@ -111,7 +111,7 @@ func errPredates(p *archive.Point, t *pontoonpb.AuthTenant) error {
 
 // checkTenants returns the tenants that a restore in place changes, and a client that writes to no others. Without --force, it
 // rejects an ambiguous prefix, and keys that may belong to a tenant's predecessor.
-func (o *restoreOptions) checkTenants(
+func (o *Origin) checkTenants(
 	ctx context.Context, c *cli.Conn, a *archive.Archive, p *archive.Point, changes *bulk.Changes,
 ) (changed []bulk.TenantChanges, _ *bulk.BoundKV, _ error) {
 	then, thenErr := tenantsAt(ctx, a, p) // only tenants need the users file to be intact
@@ -124,7 +124,7 @@ func (o *restoreOptions) checkTenants(
 	} else if err != nil {
 		return nil, nil, err
 	}
-	if err := lookup.CheckPrefix(slices.Concat(now, then), o.scope.Prefix); err != nil && !o.force && o.tenant == "" {
+	if err := lookup.CheckPrefix(slices.Concat(now, then), o.scope.Prefix); err != nil && !o.Force && o.Tenant == "" {
 		return nil, nil, err
 	}
 	slices.SortFunc(now, func(x, y *pontoonpb.AuthTenant) int { return bytes.Compare(x.Prefix, y.Prefix) })
@@ -133,7 +133,7 @@ func (o *restoreOptions) checkTenants(
 		return nil, nil, err
 	}
 	kv := &bulk.BoundKV{KVClient: c.KV, Other: binding.Nobody, Base: changes.Base()}
-	if denied && o.force {
+	if denied && o.Force {
 		kv.Other = binding.Anyone // this user cannot identify the tenants that are newer than the last backup
 	} else if denied && outside != nil && errors.Is(probe(ctx, c.KV, nil, binding.Nobody, outside), binding.ErrChanged) {
 		return nil, nil, binding.ErrChanged
@@ -151,7 +151,7 @@ func (o *restoreOptions) checkTenants(
 				continue
 			}
 		}
-		if n.Predates = predates(p, then, t); n.Predates && !o.force {
+		if n.Predates = predates(p, then, t); n.Predates && !o.Force {
 			if thenErr != nil {
 				return nil, nil, fmt.Errorf("failed to check that the keys belong to tenant %s: %w; --force skips the check", tenancy.Label(t), thenErr)
 			}
@@ -161,10 +161,6 @@ func (o *restoreOptions) checkTenants(
 	}
 	return changed, kv, nil
 }
-
-// errTenantsChanged is binding.ErrChanged with the remedy for a restore.
-var errTenantsChanged = errors.New("a tenant of these keys was created, deleted or replaced since the preview or the last backup: " +
-	"check pontoon tenant list, and run the command again with the root role or after a new backup")
 
 // probeTenant reports whether a key still belongs to t, rather than to no tenant. It fails if neither is true.
 func probeTenant(ctx context.Context, kv pb.KVClient, t *pontoonpb.AuthTenant, key []byte) (exists bool, _ error) {

@@ -1,9 +1,10 @@
 package bulk
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"slices"
+	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -17,9 +18,10 @@ const (
 	txnBytesMax = 1 << 20
 	// spanKeysMax limits the keys of one range deletion, because watchers wait until all of them are deleted.
 	spanKeysMax = 1000
-	// writers is the number of transactions in flight. Each writer has its own part of the keys, so a prefix that is
-	// split uses several leaders.
-	writers = 4
+	// writersPerLeader is the number of transactions in flight to each node that leads some of the keys.
+	writersPerLeader = 4
+	// writersMax limits their memory: in a larger cluster, each leader gets fewer.
+	writersMax = 48
 	// batchesPerSecond is the least number of transactions that a limited rate is divided into, so that it has no bursts.
 	batchesPerSecond = 10
 )
@@ -28,99 +30,155 @@ const (
 type Applied struct {
 	Created, Replaced, Deleted int64
 	LeasedDeleted              int64 // the part of Deleted that had a lease
-	// Changed keys were written by others after they were compared. They are left alone.
-	Changed   int64
-	Conflicts [][]byte // some of those keys
+	// Changed keys were written or deleted by others after they were compared. They are left alone.
+	Changed    int64
+	Rejected   int64   // by the server, such as for their size
+	rejections []error // the first ones
 }
 
 // Done is the number of changes that were made.
 func (a Applied) Done() int64 { return a.Created + a.Replaced + a.Deleted }
 
+// Settled is the number of changes that were made or given up.
+func (a Applied) Settled() int64 { return a.Done() + a.Changed + a.Rejected }
+
+// outcome is what a writer reports about some changes.
+type outcome struct {
+	done     []change
+	revision int64 // at which they were made
+
+	conflict []byte // a key that was left alone
+	reason   Reason
+
+	rejection error
+}
+
 // Apply makes the changes, with at most rate keys per second unless that is 0. It slows down under a write quota, and
 // waits for failovers. When ctx ends or a writer fails, it awaits the transactions in flight. After an error, a new
-// comparison finds what is left to do. The calls of progress do not overlap.
-func (c *Changes) Apply(ctx context.Context, kv pb.KVClient, rate int, progress func(Applied)) (Applied, error) {
+// comparison finds what is left to do. Keys that the server rejects make it fail only at the end. The calls of progress
+// do not overlap.
+func (c *Changes) Apply(ctx context.Context, kv pb.KVClient, ranges []Range, rate int, progress func(Applied)) (Applied, error) {
+	writers, err := c.writers(kv, ranges, rate)
+	if err == nil && c.Create > 0 {
+		err = c.deletions.catchUp(ctx)
+	}
+	if err != nil {
+		return Applied{}, err
+	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	parts, batchMax := writers, txnOpsMax
+	results, finished := make(chan outcome), make(chan error)
+	for _, w := range writers {
+		w.results = results
+		go func() { finished <- w.run(ctx) }()
+	}
+	t := &tally{conflicts: &c.Conflicts}
+	defer t.created.close()
+	var failure error
+	for running := len(writers); running > 0; {
+		select {
+		case result := <-results:
+			err = t.add(result)
+			progress(t.Applied)
+		case err = <-finished:
+			running--
+		}
+		if err != nil && failure == nil {
+			failure = err
+			stop()
+		}
+	}
+	if failure == nil && t.Created > 0 {
+		failure = t.findRevived(ctx, c.deletions)
+	}
+	return t.Applied, cmp.Or(failure, t.rejectionError())
+}
+
+// writers divides the changes.
+func (c *Changes) writers(kv pb.KVClient, ranges []Range, rate int) (writers []*writer, _ error) {
+	batchMax := txnOpsMax
 	if c.removal {
-		parts, batchMax = 1, spanKeysMax // range deletions are so cheap that several writers would outrun watchers
+		batchMax = spanKeysMax
 	}
 	if rate > 0 {
 		batchMax = min(batchMax, max(rate/batchesPerSecond, 1))
 	}
 	pace := &pacer{rate: rate}
-	results := &tally{updated: make(chan struct{}, 1)}
-	divided := c.spool.divide(parts)
-	finished := make(chan error)
-	for _, part := range divided {
-		w := &writer{kv: kv, changes: c, pace: pace, results: results, batchSize: batchMax, batchMax: batchMax, opsMax: txnOpsMax}
-		go func() { finished <- w.run(ctx, part) }()
+	add := func(parts []spoolPart, ordered bool) {
+		writers = append(writers, &writer{
+			kv: kv, changes: c, parts: parts, ordered: ordered, pace: pace,
+			batchSize: batchMax, batchMax: batchMax, opsMax: txnOpsMax,
+		})
 	}
-	var failure error
-	for running := len(divided); running > 0; {
-		select {
-		case <-results.updated:
-		case err := <-finished:
-			running--
-			if err != nil && failure == nil {
-				failure = err
-				stop()
-			}
-		}
-		progress(results.snapshot())
+	if c.removal { // range deletions are so cheap that several writers would outrun watchers
+		add([]spoolPart{c.spool.all()}, false)
+		return writers, nil
 	}
-	return results.snapshot(), failure
+	add([]spoolPart{c.ordered.all()}, true)
+	work, err := c.spool.divide(ranges)
+	for _, parts := range work {
+		add(parts, false)
+	}
+	return writers, err
 }
 
-// tally collects the results of all writers.
+// tally collects the outcomes of all writers.
 type tally struct {
-	updated chan struct{} // has a token after a change
-
-	mu      sync.Mutex
-	applied Applied
+	Applied
+	conflicts *Conflicts
+	created   spool // the keys, each with the revision of its creation as the guard
 }
 
-func (t *tally) addDone(batch ...change) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, ch := range batch {
+func (t *tally) add(result outcome) error {
+	switch {
+	case result.conflict != nil:
+		t.Changed++
+		return t.conflicts.add(result.conflict, result.reason)
+	case result.rejection != nil:
+		t.Rejected++
+		if len(t.rejections) < examplesMax {
+			t.rejections = append(t.rejections, result.rejection)
+		}
+	}
+	for _, ch := range result.done {
 		switch {
+		case ch.creates():
+			t.Created++
+			if err := t.created.add(change{key: ch.key, guard: result.revision}); err != nil {
+				return err
+			}
 		case ch.del:
-			t.applied.Deleted++
-		case ch.guard == 0:
-			t.applied.Created++
+			t.Deleted++
 		default:
-			t.applied.Replaced++
+			t.Replaced++
 		}
 		if ch.leased {
-			t.applied.LeasedDeleted++
+			t.LeasedDeleted++
 		}
 	}
-	t.notify()
+	return nil
 }
 
-func (t *tally) addConflict(key []byte) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.applied.Changed++
-	t.applied.Conflicts = addExample(t.applied.Conflicts, key)
-	t.notify()
-}
-
-func (t *tally) notify() {
-	select {
-	case t.updated <- struct{}{}:
-	default:
+// findRevived adds a conflict for each key that was created before the watch had seen its deletion.
+func (t *tally) findRevived(ctx context.Context, d *deletions) error {
+	if err := cmp.Or(t.created.flush(), d.catchUp(ctx)); err != nil {
+		return err
 	}
+	return t.created.all().each(func(creation change) error {
+		deleted, err := d.of(creation.key)
+		if deleted != 0 && deleted < creation.guard {
+			return t.conflicts.add(creation.key, Revived)
+		}
+		return err
+	})
 }
 
-func (t *tally) snapshot() Applied {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	applied := t.applied
-	applied.Conflicts = slices.SortedFunc(slices.Values(applied.Conflicts), bytes.Compare)
-	return applied
+func (t *tally) rejectionError() error {
+	named := errors.Join(t.rejections...)
+	if more := t.Rejected - int64(len(t.rejections)); more > 0 {
+		return fmt.Errorf("%w; and %d more", named, more)
+	}
+	return named
 }
 
 // pacer spreads the keys of all writers over time.

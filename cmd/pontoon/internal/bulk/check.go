@@ -7,8 +7,10 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -16,25 +18,62 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// Check is the dry run of Apply. It returns the error that Apply would meet in a full quota, or if the client may not
-// write the first key.
-func (c *Changes) Check(ctx context.Context, kv pb.KVClient, full FullQuotas) error {
-	probed := false
+// Check returns the error that Apply would meet for lack of a permission, in a closed prefix or in a full quota. If the
+// server would reject the largest key, which does not stop Apply, it returns that as well. There must be changes.
+func (c *Changes) Check(ctx context.Context, kv pb.KVClient, full FullQuotas) (rejected, _ error) {
+	if err := c.checkQuotas(full); err != nil {
+		return nil, err
+	}
+	if err := c.checkAccess(ctx, kv); err != nil || c.largest.key == nil {
+		return nil, err
+	}
+	began := time.Now()
+	err := probe(ctx, kv, c.largest.key, putOp(c.largest))
+	c.roundTrip = time.Since(began)
+	if isRejected(err) {
+		return rejection(c.largest, err), nil
+	}
+	return nil, err
+}
+
+func (c *Changes) checkQuotas(full FullQuotas) error {
+	if len(full) == 0 {
+		return nil
+	}
 	return c.spool.all().each(func(ch change) error {
 		if !ch.del && full.refuse(ch) {
 			return rpctypes.ErrGRPCNoSpace
 		}
-		if probed {
-			return nil
+		return nil
+	})
+}
+
+// checkAccess probes the span from the first change to the last. A refusal may concern only keys between the changes,
+// so each change is probed then.
+func (c *Changes) checkAccess(ctx context.Context, kv pb.KVClient) error {
+	first := c.First[0].Key
+	err := probe(ctx, kv, first, deleteOp(first, ids.Next(c.lastKey)))
+	if err == nil || isTransient(err) {
+		return err
+	}
+	return c.spool.all().inBatches(txnOpsMax, func(batch []change) error {
+		var ops []*pb.RequestOp
+		for _, ch := range batch {
+			ops = append(ops, deleteOp(ch.key, nil))
 		}
-		probed = true
-		ch.guard = -1 // no key has this revision, but a transaction is authorized even if its condition fails
-		_, err := withRetries(ctx, func() (*pb.TxnResponse, error) { return kv.Txn(ctx, guardedTxn([]change{ch})) })
-		if isRejected(err) {
-			return rejection(ch, err)
+		err := probe(ctx, kv, batch[0].key, ops...)
+		if isRejected(err) && len(batch) == 1 {
+			return nil // Apply names the key
 		}
 		return err
 	})
+}
+
+// probe sends operations under a condition on key that never holds. The server still checks that it would accept them.
+func probe(ctx context.Context, kv pb.KVClient, key []byte, ops ...*pb.RequestOp) error {
+	txn := &pb.TxnRequest{Compare: []*pb.Compare{gate.Modified(string(key), pb.Compare_LESS, 0)}, Success: ops}
+	_, err := withRetries(ctx, func() (*pb.TxnResponse, error) { return kv.Txn(ctx, txn) })
+	return err
 }
 
 // FullQuotas are quotas that refuse puts, by their descriptions.

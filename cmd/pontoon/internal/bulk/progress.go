@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
@@ -33,16 +34,18 @@ func (c *Counter) Tell(keys int64) {
 func (c *Counter) End() { c.bar.End() }
 
 // ApplyWithProgress is Apply with a progress bar.
-func (c *Changes) ApplyWithProgress(ctx context.Context, kv pb.KVClient, rate int, out io.Writer) (Applied, error) {
+func (c *Changes) ApplyWithProgress(ctx context.Context, kv pb.KVClient, ranges []Range, rate int, out io.Writer) (Applied, error) {
 	bar := cli.Progress{Out: out, Redraws: term.IsTerminal(out)}
 	defer bar.End()
-	total, shown := c.Total(), int64(0)
-	return c.Apply(ctx, kv, rate, func(a Applied) {
-		keys := a.Done() + a.Changed
-		if keys == shown {
+	total := c.Total()
+	var shown time.Time
+	return c.Apply(ctx, kv, ranges, rate, func(a Applied) {
+		const redrawInterval = 50 * time.Millisecond
+		keys := a.Settled()
+		if keys < total && time.Since(shown) < redrawInterval {
 			return
 		}
-		shown = keys
+		shown = time.Now()
 		text := fmt.Sprintf("%d of %d keys", keys, total)
 		bar.Tell(cli.Stage{Share: float64(keys) / float64(total), Text: text, Done: keys == total})
 	})

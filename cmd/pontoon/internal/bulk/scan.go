@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -23,6 +24,13 @@ func Prefix(prefix []byte) Span {
 		return Span{Start: []byte{0}, End: []byte{0}}
 	}
 	return Span{Start: prefix, End: tenancy.End(prefix)}
+}
+
+// Skips reports whether a key is one of the cluster's own records. They are copied or changed only if the span has
+// nothing else, because a copy would describe another cluster, and a change would orphan an adoption.
+func (s Span) Skips(key []byte) bool {
+	records := []byte(gate.StatePrefix)
+	return bytes.HasPrefix(key, records) && !bytes.HasPrefix(s.Start, records)
 }
 
 // CurrentRevision returns the cluster's revision. It needs only the permission to read the span. Commands begin with it,

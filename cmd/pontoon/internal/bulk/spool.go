@@ -7,17 +7,24 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/extsort"
 )
 
 // change is a put or a deletion of one key.
 type change struct {
 	key, value []byte
 	guard      int64 // the key's mod revision when it was compared; 0: it was absent
+	rank       int64 // the key's mod revision in the source, if the order is kept; otherwise 0
 	del        bool
 	leased     bool // the key that it deletes has a lease
 }
 
-// A spooled change begins with a byte of these flags. Its guard, its two lengths, its key and its value follow.
+func (ch change) creates() bool { return !ch.del && ch.guard == 0 }
+
+// A spooled change begins with a byte of these flags. Its guard, its rank, its two lengths, its key and its value follow.
 const (
 	flagDelete = 1 << iota
 	flagLeased
@@ -25,40 +32,7 @@ const (
 
 const spoolBufferBytes = 256 << 10
 
-// spool keeps changes in a temporary file. The file has no name, so it disappears however the process ends.
-type spool struct {
-	f      *os.File
-	w      *bufio.Writer
-	count  int64
-	size   int64
-	starts []int64 // the offset of every txnOpsMax-th change, where the spool can be divided
-}
-
-// TempError explains a failure of a temporary file.
-func TempError(err error) error {
-	return fmt.Errorf("failed to use a temporary file: %w; set TMPDIR to a directory with space for twice the data", err)
-}
-
-func newSpool() (*spool, error) {
-	f, err := os.CreateTemp("", "pontoon-changes-*")
-	if err != nil {
-		return nil, TempError(err)
-	}
-	s := &spool{f: f, w: bufio.NewWriterSize(f, spoolBufferBytes)}
-	if err := os.Remove(f.Name()); err != nil {
-		s.close()
-		return nil, TempError(err)
-	}
-	return s, nil
-}
-
-func (s *spool) close() { _ = s.f.Close() }
-
-func (s *spool) add(ch change) error {
-	if s.count%txnOpsMax == 0 {
-		s.starts = append(s.starts, s.size)
-	}
-	s.count++
+func (ch change) appendHead(head []byte) []byte {
 	var flags byte
 	if ch.del {
 		flags |= flagDelete
@@ -66,11 +40,77 @@ func (s *spool) add(ch change) error {
 	if ch.leased {
 		flags |= flagLeased
 	}
-	head := append(s.w.AvailableBuffer(), flags)
-	head = binary.AppendUvarint(head, uint64(ch.guard))
-	head = binary.AppendUvarint(head, uint64(len(ch.key)))
-	head = binary.AppendUvarint(head, uint64(len(ch.value)))
-	for _, part := range [...][]byte{head, ch.key, ch.value} {
+	head = append(head, flags)
+	for _, number := range [...]int64{ch.guard, ch.rank, int64(len(ch.key)), int64(len(ch.value))} {
+		head = binary.AppendUvarint(head, uint64(number))
+	}
+	return head
+}
+
+func (ch change) spooledBytes() int64 {
+	var head [1 + 4*binary.MaxVarintLen64]byte
+	return int64(len(ch.appendHead(head[:0])) + len(ch.key) + len(ch.value))
+}
+
+// TempError explains a failure of a temporary file.
+func TempError(err error) error {
+	return fmt.Errorf("failed to use a temporary file: %w; set TMPDIR to a directory with space for three times the data", err)
+}
+
+// createTemp returns a file without a name, so it disappears however the process ends.
+func createTemp() (*os.File, error) {
+	f, err := os.CreateTemp("", "pontoon-changes-*")
+	if err != nil {
+		return nil, TempError(err)
+	}
+	if err := os.Remove(f.Name()); err != nil {
+		_ = f.Close()
+		return nil, TempError(err)
+	}
+	return f, nil
+}
+
+// Sorter sorts records in a temporary directory, so it must be closed.
+type Sorter struct {
+	*extsort.Sorter
+	dir string
+}
+
+// NewSorter returns an empty Sorter.
+func NewSorter() (*Sorter, error) {
+	const runBytes = 24 << 20 // of each of two buffers; smaller ones would need more memory for the merge
+	dir, err := os.MkdirTemp("", "pontoon-sort-*")
+	if err != nil {
+		return nil, TempError(err)
+	}
+	return &Sorter{extsort.New(extsort.Config{FS: vfs.Default, Dir: dir, RunBytes: runBytes, Background: true}), dir}, nil
+}
+
+// Close removes the directory.
+func (s *Sorter) Close() {
+	s.Sorter.Close()
+	_ = os.RemoveAll(s.dir)
+}
+
+// spool keeps changes in a temporary file, which the first one creates. Its zero value is empty.
+type spool struct {
+	f     *os.File
+	w     *bufio.Writer
+	count int64
+	size  int64
+}
+
+func (s *spool) close() { _ = s.f.Close() }
+
+func (s *spool) add(ch change) (err error) {
+	if s.f == nil {
+		if s.f, err = createTemp(); err != nil {
+			return err
+		}
+		s.w = bufio.NewWriterSize(s.f, spoolBufferBytes)
+	}
+	s.count++
+	for _, part := range [...][]byte{ch.appendHead(s.w.AvailableBuffer()), ch.key, ch.value} {
 		if _, err := s.w.Write(part); err != nil {
 			return TempError(err)
 		}
@@ -81,6 +121,9 @@ func (s *spool) add(ch change) error {
 
 // flush must follow the last add.
 func (s *spool) flush() error {
+	if s.w == nil {
+		return nil
+	}
 	if err := s.w.Flush(); err != nil {
 		return TempError(err)
 	}
@@ -95,21 +138,10 @@ type spoolPart struct {
 
 func (s *spool) all() spoolPart { return spoolPart{f: s.f, to: s.size} }
 
-// divide returns up to n parts with about the same number of changes.
-func (s *spool) divide(n int) []spoolPart {
-	parts := make([]spoolPart, min(n, len(s.starts)))
-	to := s.size
-	for i := len(parts) - 1; i >= 0; i-- {
-		from := s.starts[i*len(s.starts)/len(parts)]
-		parts[i] = spoolPart{f: s.f, from: from, to: to}
-		to = from
-	}
-	return parts
-}
-
 // each calls fn for each change in order, and stops at its first error. fn may keep the change.
 func (p spoolPart) each(fn func(change) error) error {
-	r := bufio.NewReaderSize(io.NewSectionReader(p.f, p.from, p.to-p.from), spoolBufferBytes)
+	size := p.to - p.from
+	r := bufio.NewReaderSize(io.NewSectionReader(p.f, p.from, size), int(min(size, spoolBufferBytes)))
 	for {
 		if _, err := r.Peek(1); errors.Is(err, io.EOF) {
 			return nil
@@ -124,13 +156,42 @@ func (p spoolPart) each(fn func(change) error) error {
 	}
 }
 
+// inBatches calls fn with the keys of up to size changes at a time. If the server rejects a batch, it tries its halves.
+func (p spoolPart) inBatches(size int, fn func([]change) error) error {
+	var batch []change
+	err := p.each(func(ch change) error {
+		batch = append(batch, change{key: slices.Clone(ch.key)})
+		if len(batch) < size {
+			return nil
+		}
+		full := batch
+		batch = nil
+		return halving(full, fn)
+	})
+	if err != nil || len(batch) == 0 {
+		return err
+	}
+	return halving(batch, fn)
+}
+
+func halving(batch []change, fn func([]change) error) error {
+	if err := fn(batch); !isRejected(err) || len(batch) == 1 {
+		return err
+	}
+	half := len(batch) / 2
+	if err := halving(batch[:half], fn); err != nil {
+		return err
+	}
+	return halving(batch[half:], fn)
+}
+
 func readChange(r *bufio.Reader) (change, error) {
 	flags, err := r.ReadByte()
 	if err != nil {
 		return change{}, err
 	}
-	var guard, keyLen, valueLen uint64
-	for _, number := range [...]*uint64{&guard, &keyLen, &valueLen} {
+	var guard, rank, keyLen, valueLen uint64
+	for _, number := range [...]*uint64{&guard, &rank, &keyLen, &valueLen} {
 		if *number, err = binary.ReadUvarint(r); err != nil {
 			return change{}, err
 		}
@@ -140,7 +201,7 @@ func readChange(r *bufio.Reader) (change, error) {
 		return change{}, err
 	}
 	return change{
-		key: data[:keyLen], value: data[keyLen:], guard: int64(guard),
+		key: data[:keyLen], value: data[keyLen:], guard: int64(guard), rank: int64(rank),
 		del: flags&flagDelete != 0, leased: flags&flagLeased != 0,
 	}, nil
 }

@@ -2,6 +2,7 @@ package bulk
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"io"
 	"maps"
@@ -14,17 +15,20 @@ import (
 	"google.golang.org/grpc"
 )
 
-// store is an etcd in memory, without history. Its hooks run under its lock, and may be nil.
+// store is an etcd in memory, whose history has only deletions. Its hooks run under its lock, and may be nil.
 type store struct {
 	pb.KVClient
 
 	before     func(*pb.TxnRequest) error // an error rejects a write
 	after      func() error               // an error replaces the response of a write
 	streamFail func() error               // an error ends a stream before its next chunk
+	watchFail  func() error               // an error ends a watch before its next response
 
 	mu              sync.Mutex
 	revision        int64
 	keys            map[string]*mvccpb.KeyValue
+	deletions       []*mvccpb.Event
+	compacted       int64
 	writes, streams int
 	streamedKeys    int
 }
@@ -34,8 +38,33 @@ func newStore() *store { return &store{revision: 1, keys: map[string]*mvccpb.Key
 // put is for setup and hooks.
 func (s *store) put(key, value string, lease int64) {
 	s.revision++
-	s.keys[key] = &mvccpb.KeyValue{Key: []byte(key), Value: []byte(value), ModRevision: s.revision, Lease: lease}
+	s.set(key, value, lease)
 }
+
+func (s *store) set(key, value string, lease int64) {
+	created := cmp.Or(s.keys[key].GetCreateRevision(), s.revision)
+	s.keys[key] = &mvccpb.KeyValue{Key: []byte(key), Value: []byte(value), CreateRevision: created, ModRevision: s.revision, Lease: lease}
+}
+
+// remove is for setup and hooks.
+func (s *store) remove(key string) {
+	s.revision++
+	s.unset(key)
+}
+
+func (s *store) unset(key string) {
+	delete(s.keys, key)
+	s.deletions = append(s.deletions, &mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte(key), ModRevision: s.revision}})
+}
+
+// meanwhile changes the store beside a watch.
+func (s *store) meanwhile(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+}
+
+func (s *store) client() Client { return Client{KV: s, Watch: s} }
 
 func (s *store) values() map[string]string {
 	values := map[string]string{}
@@ -107,14 +136,17 @@ func (s *store) execute(r *pb.TxnRequest) *pb.TxnResponse {
 			return &pb.TxnResponse{}
 		}
 	}
-	resp := &pb.TxnResponse{Succeeded: true}
+	if r.Success[0].GetRequestRange() == nil {
+		s.revision++
+	}
+	resp := &pb.TxnResponse{Header: &pb.ResponseHeader{Revision: s.revision}, Succeeded: true}
 	for _, op := range r.Success {
 		switch op := op.Request.(type) {
 		case *pb.RequestOp_RequestPut:
-			s.put(string(op.RequestPut.Key), string(op.RequestPut.Value), 0)
+			s.set(string(op.RequestPut.Key), string(op.RequestPut.Value), 0)
 		case *pb.RequestOp_RequestDeleteRange:
 			for _, kv := range s.find(op.RequestDeleteRange.Key, op.RequestDeleteRange.RangeEnd) {
-				delete(s.keys, string(kv.Key))
+				s.unset(string(kv.Key))
 			}
 		case *pb.RequestOp_RequestRange:
 			found := &pb.RangeResponse{Kvs: s.find(op.RequestRange.Key, nil)}
@@ -156,10 +188,66 @@ func (st *stream) Recv() (*pb.RangeStreamResponse, error) {
 	return &pb.RangeStreamResponse{RangeResponse: &pb.RangeResponse{Kvs: chunk}}, nil
 }
 
-func sourceOf(values map[string]string) Source {
-	return func(fn func(Entry) error) error {
+func (s *store) Watch(ctx context.Context, _ ...grpc.CallOption) (pb.Watch_WatchClient, error) {
+	return &watcher{ctx: ctx, store: s, requests: make(chan *pb.WatchRequest)}, nil
+}
+
+// watcher responds only to requests, so it lags as much as the client lets it.
+type watcher struct {
+	grpc.ClientStream
+	ctx      context.Context
+	store    *store
+	requests chan *pb.WatchRequest
+	next     int64
+}
+
+func (w *watcher) Send(r *pb.WatchRequest) error {
+	select {
+	case w.requests <- r:
+		return nil
+	case <-w.ctx.Done():
+		return io.EOF
+	}
+}
+
+func (w *watcher) Recv() (*pb.WatchResponse, error) {
+	var r *pb.WatchRequest
+	select {
+	case r = <-w.requests:
+	case <-w.ctx.Done():
+		return nil, w.ctx.Err()
+	}
+	s := w.store
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	resp := &pb.WatchResponse{Header: &pb.ResponseHeader{Revision: s.revision}}
+	if create := r.GetCreateRequest(); create != nil {
+		w.next, resp.Created = create.StartRevision, true
+		return resp, nil
+	}
+	if s.watchFail != nil {
+		if err := s.watchFail(); err != nil {
+			return nil, err
+		}
+	}
+	if w.next < s.compacted {
+		return &pb.WatchResponse{Canceled: true, CompactRevision: s.compacted}, nil
+	}
+	for _, ev := range s.deletions {
+		if ev.Kv.ModRevision >= w.next {
+			resp.Events = append(resp.Events, ev)
+		}
+	}
+	w.next = s.revision + 1
+	return resp, nil
+}
+
+func sourceOf(values map[string]string) Source { return sourceAt(values, nil) }
+
+func sourceAt(values map[string]string, revisions map[string]int64) Source {
+	return func(fn func(*mvccpb.KeyValue) error) error {
 		for _, key := range slices.Sorted(maps.Keys(values)) {
-			if err := fn(Entry{Key: []byte(key), Value: []byte(values[key])}); err != nil {
+			if err := fn(&mvccpb.KeyValue{Key: []byte(key), Value: []byte(values[key]), ModRevision: revisions[key]}); err != nil {
 				return err
 			}
 		}
@@ -167,16 +255,28 @@ func sourceOf(values map[string]string) Source {
 	}
 }
 
-// plan compares all keys of a store with values, as of the current revision.
+// options compare all keys of a store, as of the current revision.
+func options(s *store, extra ExtraKeys) Options {
+	return Options{Span: Prefix(nil), Base: s.revision, Overwrite: true, Extra: extra, Progress: func(int64) {}}
+}
+
 func plan(t *testing.T, s *store, values map[string]string, extra ExtraKeys) *Changes {
 	t.Helper()
-	opt := Options{Span: Prefix(nil), Base: s.revision, Overwrite: true, Extra: extra, Progress: func(int64) {}}
-	c, err := Compare(t.Context(), s, sourceOf(values), opt)
+	return planWith(t, s, sourceOf(values), options(s, extra))
+}
+
+func planWith(t *testing.T, s *store, source Source, opt Options) *Changes {
+	t.Helper()
+	c, err := Compare(t.Context(), s.client(), source, opt)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(c.Close)
 	return c
+}
+
+func apply(t *testing.T, s *store, c *Changes) (Applied, error) {
+	return c.Apply(t.Context(), s, nil, 0, ignoreProgress)
 }
 
 func ignoreProgress(Applied) {}

@@ -31,8 +31,8 @@ func TestReservationIsAwaited(t *testing.T) {
 		reserved := func() *BoundKV {
 			return &BoundKV{KVClient: reservedKV{expiry: time.Now().Add(reservedFor)}, Other: binding.Nobody}
 		}
-		w := &writer{kv: reserved()}
-		if _, err := w.send(t.Context(), &pb.TxnRequest{}); err != nil {
+		w := &writer{kv: reserved(), results: make(chan outcome, 1)}
+		if err := w.writeGuarded(t.Context(), []change{{key: []byte("k"), guard: 1}}); err != nil {
 			t.Errorf("a write: %v", err)
 		}
 		if err := reserved().Probe(t.Context(), []byte("k")); err != nil {

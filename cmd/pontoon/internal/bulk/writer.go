@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -21,8 +22,10 @@ import (
 type writer struct {
 	kv      pb.KVClient
 	changes *Changes
+	parts   []spoolPart
+	ordered bool // it writes only the changes with a rank; otherwise only those without
 	pace    *pacer
-	results *tally
+	results chan<- outcome
 
 	// batchSize is the size of the next batch. A quota admits a large transaction and then rejects all writers of
 	// the prefix until it is paid off, so batches shrink when they are throttled, and slowly grow back to batchMax.
@@ -30,16 +33,30 @@ type writer struct {
 	opsMax              int // the operations in a transaction; it shrinks if the server allows fewer
 }
 
-func (w *writer) run(ctx context.Context, part spoolPart) error {
+func (w *writer) run(ctx context.Context) error {
+	for _, part := range w.parts {
+		if err := w.writePart(ctx, part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *writer) writePart(ctx context.Context, part spoolPart) error {
 	var batch []change
 	size := 0
 	err := part.each(func(ch change) error {
+		if ranked := ch.rank != 0; ranked != w.ordered {
+			return nil
+		}
 		changeSize := 2*len(ch.key) + len(ch.value) // the guard repeats the key
-		if len(batch) >= w.batchSize || size+changeSize > txnBytesMax {
+		full := len(batch) >= w.batchSize || size+changeSize > txnBytesMax
+		nextRevision := len(batch) > 0 && batch[0].rank != ch.rank
+		if full || nextRevision {
 			if err := w.write(ctx, batch); err != nil {
 				return err
 			}
-			batch, size = batch[:0], 0
+			batch, size = make([]change, 0, len(batch)), 0
 		}
 		batch = append(batch, ch)
 		size += changeSize
@@ -58,13 +75,17 @@ func (w *writer) write(ctx context.Context, batch []change) error {
 	if err := w.pace.wait(ctx, len(batch)); err != nil {
 		return err
 	}
-	if w.changes.removal {
-		resp, err := w.send(ctx, spanDeletion(batch, w.changes.base))
+	if w.changes.removal && !enclosesRecords(batch) {
+		txn := spanDeletion(batch, w.changes.opt.Base)
+		resp, err := withRetries(ctx, func() (*pb.TxnResponse, error) { return w.send(ctx, txn) })
 		if resp.GetSucceeded() {
-			w.results.addDone(batch...)
+			w.results <- outcome{done: batch}
 			return nil
 		}
-		if err != nil && !isRejected(err) {
+		// These refusals may concern only a gap between the keys.
+		closed := codeOf(err) == codes.FailedPrecondition
+		denied := codeOf(err) == codes.PermissionDenied
+		if err != nil && !isRejected(err) && !closed && !denied {
 			return err
 		}
 	}
@@ -80,64 +101,87 @@ func (w *writer) writeInChunks(ctx context.Context, batch []change, size int) er
 	return nil
 }
 
-// writeGuarded makes changes in one transaction, with a guard for each key. It repeats that without the keys whose
-// guards have failed.
-func (w *writer) writeGuarded(ctx context.Context, batch []change) error {
-	for len(batch) > 0 {
-		resp, err := w.send(ctx, guardedTxn(batch))
+// writeGuarded makes changes in one transaction, with a guard for each key. It repeats that until it has an answer, and
+// without the keys whose guards have failed.
+func (w *writer) writeGuarded(ctx context.Context, batch []change) (err error) {
+	var r retrier
+	for {
+		if batch, err = w.dropDeleted(batch); err != nil || len(batch) == 0 {
+			return err
+		}
+		resp, sendErr := w.send(ctx, guardedTxn(batch))
 		switch {
-		case isRejected(err) && len(batch) == 1:
-			return rejection(batch[0], err)
-		case isRejected(err): // the server has lower limits, or one of the keys is at fault
+		case isRejected(sendErr) && len(batch) == 1:
+			w.results <- outcome{rejection: rejection(batch[0], sendErr)}
+			return nil
+		case isRejected(sendErr): // the server has lower limits, or one of the keys is at fault
 			half := (len(batch) + 1) / 2
-			if is(err, rpctypes.ErrGRPCTooManyOps) {
+			if is(sendErr, rpctypes.ErrGRPCTooManyOps) {
 				w.opsMax = min(w.opsMax, half)
 			}
 			return w.writeInChunks(ctx, batch, half)
-		case err != nil:
-			return err
+		case sendErr != nil:
+			err = r.wait(ctx, sendErr)
 		case resp.Succeeded:
-			w.results.addDone(batch...)
+			w.results <- outcome{done: batch, revision: resp.Header.GetRevision()}
 			return nil
+		default:
+			batch, err = w.settleModified(ctx, batch)
 		}
-		if batch, err = w.settleModified(ctx, batch); err != nil {
+		// An attempt whose response was lost may have created keys, and others may have deleted them since.
+		if err == nil && !isThrottled(sendErr) && slices.ContainsFunc(batch, change.creates) {
+			err = w.changes.deletions.catchUp(ctx)
+		}
+		if err != nil {
 			return err
 		}
 	}
-	return nil
 }
 
-// settleModified counts the changes whose keys were modified since the comparison, and returns the others.
-func (w *writer) settleModified(ctx context.Context, batch []change) (rest []change, _ error) {
-	read := &pb.TxnRequest{}
+// dropDeleted reports the keys to create that others have deleted, and returns the other changes.
+func (w *writer) dropDeleted(batch []change) ([]change, error) {
+	rest := make([]change, 0, len(batch))
 	for _, ch := range batch {
-		get := &pb.RangeRequest{Key: ch.key, KeysOnly: true}
-		read.Success = append(read.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: get}})
+		if ch.creates() {
+			switch deleted, err := w.changes.deletions.of(ch.key); {
+			case err != nil:
+				return nil, err
+			case deleted != 0:
+				w.results <- outcome{conflict: ch.key, reason: Deleted}
+				continue
+			}
+		}
+		rest = append(rest, ch)
 	}
-	resp, err := withRetries(ctx, func() (*pb.TxnResponse, error) { return w.kv.Txn(ctx, read) })
+	return rest, nil
+}
+
+// settleModified reports the changes whose keys were modified since the comparison, and returns the others.
+func (w *writer) settleModified(ctx context.Context, batch []change) (rest []change, _ error) {
+	found, err := readKeys(ctx, w.kv, batch, true)
 	if err != nil {
 		return nil, err
 	}
 	for i, ch := range batch {
-		var modRevision int64
-		if found := resp.Responses[i].GetResponseRange().GetKvs(); len(found) > 0 {
-			modRevision = found[0].ModRevision
-		}
-		if modRevision == ch.guard {
+		live := found[i]
+		if live.GetModRevision() == ch.guard {
 			rest = append(rest, ch)
 			continue
 		}
 		// The modification may be an earlier attempt of this change, whose response was lost.
-		done := modRevision == 0
-		if !ch.del {
+		done := ch.del && live == nil
+		if !ch.del && live != nil {
 			if done, err = w.hasValue(ctx, ch); err != nil {
 				return nil, err
 			}
 		}
-		if done {
-			w.results.addDone(ch)
-		} else {
-			w.results.addConflict(ch.key)
+		switch {
+		case done:
+			w.results <- outcome{done: []change{ch}, revision: live.GetCreateRevision()}
+		case live == nil:
+			w.results <- outcome{conflict: ch.key, reason: Deleted}
+		default:
+			w.results <- outcome{conflict: ch.key, reason: Newer}
 		}
 	}
 	return rest, nil
@@ -153,19 +197,14 @@ func (w *writer) hasValue(ctx context.Context, put change) (bool, error) {
 	return live.Lease == 0 && bytes.Equal(live.Value, put.value), nil
 }
 
-// send sends a transaction until it has an answer. Its guards make that safe.
+// send makes one attempt at a transaction.
 func (w *writer) send(ctx context.Context, txn *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	throttled := false
-	resp, err := withRetries(ctx, func() (*pb.TxnResponse, error) {
-		// An interruption lets the attempt finish, so that it is counted, and has no effect after the command has ended.
-		resp, err := w.kv.Txn(context.WithoutCancel(ctx), txn)
-		throttled = throttled || isThrottled(err)
-		return resp, err
-	})
-	if throttled {
+	// An interruption lets the attempt finish, so that it is counted, and has no effect after the command has ended.
+	resp, err := w.kv.Txn(context.WithoutCancel(ctx), txn)
+	if isThrottled(err) {
 		w.batchSize = max(w.batchSize/4, 1)
 	} else {
 		w.batchSize = min(w.batchSize+1, w.batchMax)
@@ -183,8 +222,7 @@ func guardedTxn(batch []change) *pb.TxnRequest {
 		if ch.del {
 			txn.Success = append(txn.Success, deleteOp(ch.key, nil))
 		} else {
-			put := &pb.PutRequest{Key: ch.key, Value: ch.value}
-			txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
+			txn.Success = append(txn.Success, putOp(ch))
 		}
 	}
 	return txn
@@ -198,6 +236,16 @@ func spanDeletion(batch []change, base int64) *pb.TxnRequest {
 		TargetUnion: &pb.Compare_ModRevision{ModRevision: base + 1},
 	}
 	return &pb.TxnRequest{Compare: []*pb.Compare{unmodified}, Success: []*pb.RequestOp{deleteOp(start, end)}}
+}
+
+// enclosesRecords reports whether a spanDeletion would also delete the cluster's own records.
+func enclosesRecords(batch []change) bool {
+	first, last := batch[0].key, batch[len(batch)-1].key
+	return string(first) < gate.StatePrefix && gate.StatePrefix < string(last)
+}
+
+func putOp(ch change) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: ch.key, Value: ch.value}}}
 }
 
 func deleteOp(key, end []byte) *pb.RequestOp {

@@ -11,7 +11,6 @@ import (
 	"testing"
 	"testing/iotest"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"golang.org/x/text/encoding/unicode"
@@ -19,20 +18,15 @@ import (
 
 // load returns the values of a file. Those of leased keys begin with "leased ".
 func load(r io.Reader) (map[string]string, error) {
-	sorted, err := Sort(r, func(key []byte) ([]byte, error) { return key, nil }, func(int64) {})
-	if err != nil {
-		return nil, err
-	}
-	defer sorted.Close()
 	values := map[string]string{}
 	last := ""
-	return values, sorted.Each(func(e bulk.Entry) error {
+	return values, Sorted(r, func(*mvccpb.KeyValue) error { return nil })(func(e *mvccpb.KeyValue) error {
 		if string(e.Key) <= last {
 			return fmt.Errorf("%q follows %q", e.Key, last)
 		}
 		last = string(e.Key)
 		values[last] = string(e.Value)
-		if e.Leased {
+		if e.Lease != 0 {
 			values[last] = "leased " + string(e.Value)
 		}
 		return nil
@@ -117,6 +111,8 @@ func TestInvalidLines(t *testing.T) {
 		`null`:                                            "missing key",
 		`{"key":"k","value":"secret"},`:                   "text after",
 		`{"key":"k","value":"secret","ttl":5}`:            `unknown field "ttl"`,
+		`{"key":"aw==","value":"secret","flags":0}`:       "keyBase64 and valueBase64",
+		"\x1f\x8b\x08secret":                              "unpack",
 		`{"value":"secret"}`:                              "missing key",
 		`{"key":"","value":"secret"}`:                     "key is empty",
 		`{"key":"k"}`:                                     "missing value",
@@ -143,6 +139,17 @@ func TestFailedReadIsNotBlamedOnLine(t *testing.T) {
 	_, err := load(io.MultiReader(strings.NewReader(`{"key":"k","val`), iotest.ErrReader(io.ErrClosedPipe)))
 	if !errors.Is(err, io.ErrClosedPipe) {
 		t.Error(err)
+	}
+}
+
+func TestCopyIntact(t *testing.T) {
+	const intact = `{"key":"a","value":",\"lease\":\""}` + "\n" + `{"keyBase64":"/w==","value":"","lease":"01"}` + "\n"
+	for _, rest := range []string{"", `{"key":"c","value":""}`, "{\"key\x00\x00\n" + intact} {
+		var copied strings.Builder
+		s, err := CopyIntact(&copied, strings.NewReader(intact+rest))
+		if err != nil || copied.String() != intact || s.Keys != 2 || s.Leased != 1 || string(s.LastKey) != "\xff" {
+			t.Errorf("before %q: %+v, %v:\n%s", rest, s, err, &copied)
+		}
 	}
 }
 

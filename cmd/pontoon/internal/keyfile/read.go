@@ -9,13 +9,14 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/textfile"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 // lineBytesMax has room for a value of 10 MiB, the largest that etcd recommends, even if each byte is escaped.
@@ -30,7 +31,7 @@ type LineError struct {
 func (e *LineError) Error() string { return fmt.Sprintf("line %d: %v", e.Line, e.Err) }
 
 // read calls fn for each line that is not blank, and stops at the first error.
-func read(r io.Reader, fn func(line int64, entry bulk.Entry) error) error {
+func read(r io.Reader, fn func(line int64, entry *mvccpb.KeyValue) error) error {
 	lines := bufio.NewScanner(textfile.NewReader(r))
 	lines.Buffer(make([]byte, 256<<10), lineBytesMax)
 	lines.Split(splitLines())
@@ -87,7 +88,14 @@ type inputLine struct {
 	Version        json.RawMessage `json:"version"`
 }
 
-func parseLine(text []byte) (entry bulk.Entry, err error) {
+// compressedStarts are the first bytes of files from gzip, zstd, xz, bzip2 and zip.
+var compressedStarts = []string{"\x1f\x8b", "\x28\xb5\x2f\xfd", "\xfd7zXZ", "BZh", "PK\x03\x04"}
+
+func parseLine(text []byte) (entry *mvccpb.KeyValue, err error) {
+	entry = &mvccpb.KeyValue{}
+	if slices.ContainsFunc(compressedStarts, func(start string) bool { return bytes.HasPrefix(text, []byte(start)) }) {
+		return entry, errors.New("the file is compressed: unpack it, as in gunzip -c FILE | pontoon keys load PREFIX - --yes")
+	}
 	if string(text) == incompleteMark {
 		return entry, errors.New("the dump has failed here, so it may lack keys: dump them again")
 	}
@@ -112,13 +120,18 @@ func parseLine(text []byte) (entry bulk.Entry, err error) {
 	if entry.Value, err = eitherForm("value", &line.Value, &line.ValueBase64); err != nil {
 		return entry, err
 	}
-	entry.Leased, err = isLeased(&line.Lease)
+	entry.ModRevision, _ = strconv.ParseInt(strings.Trim(string(line.ModRevision), `"`), 10, 64) // only --if-unchanged needs it
+	entry.Lease, err = parseLease(&line.Lease)
 	return entry, err
 }
 
 // explainJSON rewords an error of encoding/json, whose own messages quote the input and name Go types.
 func explainJSON(err error) error {
 	if name, ok := strings.CutPrefix(err.Error(), "json: unknown field "); ok {
+		if slices.Contains([]string{`"header"`, `"create_revision"`, `"mod_revision"`, `"flags"`}, name) {
+			return fmt.Errorf("unknown field %s: exports of etcdctl and Consul are in base64, so convert them to the "+
+				"fields keyBase64 and valueBase64, as the manual's page on bulk data shows", name)
+		}
 		return fmt.Errorf("unknown field %s: expected key or keyBase64, value or valueBase64, lease, createRevision, "+
 			"modRevision or version", term.Shortened(name, 60))
 	}
@@ -155,16 +168,16 @@ func eitherForm(name string, plain, encoded *field) ([]byte, error) {
 	return data, nil
 }
 
-func isLeased(lease *field) (bool, error) {
+func parseLease(lease *field) (int64, error) {
 	text, _, err := lease.decode("lease")
 	if err != nil || len(text) == 0 {
-		return false, err
+		return 0, err
 	}
 	id, err := strconv.ParseInt(string(text), 16, 64)
 	if err != nil {
-		return false, errors.New("invalid lease: expected an ID in hexadecimal")
+		return 0, errors.New("invalid lease: expected an ID in hexadecimal")
 	}
-	return id != 0, nil
+	return id, nil
 }
 
 // field is a string in a line. With a plain Go string, encoding/json would silently keep the last of two fields, and

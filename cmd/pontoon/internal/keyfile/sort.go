@@ -5,70 +5,55 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
-	"os"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/internal/extsort"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// runBytes is the size of each of the sorter's two buffers. Smaller ones would need more memory for the merge.
-const runBytes = 24 << 20
-
-// A sorted value begins with a header: the line number in big endian, so that duplicates are in the order of the
-// file, and a byte that is 1 for a leased key.
+// A sorted value begins with a header of three numbers in big endian. The line number is first, so that duplicates
+// are in the order of the file.
 const (
-	leasedAt    = 8
-	headerBytes = 9
+	leaseAt       = 8
+	modRevisionAt = 16
+	headerBytes   = 24
 )
 
-// Sorted has the entries of a file. Large ones are in a temporary directory, so it must be closed.
-type Sorted struct {
-	Keys int64
-
-	dir    string
-	sorter *extsort.Sorter
-}
-
-// Sort reads a whole file. mapKey returns the key to store for each one in the file, or the reason why it is invalid.
-// progress gets the number of keys so far.
-func Sort(r io.Reader, mapKey func([]byte) ([]byte, error), progress func(keys int64)) (*Sorted, error) {
-	dir, err := os.MkdirTemp("", "pontoon-load-*")
-	if err != nil {
-		return nil, bulk.TempError(err)
-	}
-	s := &Sorted{dir: dir, sorter: extsort.New(extsort.Config{FS: vfs.Default, Dir: dir, RunBytes: runBytes, Background: true})}
-	var header [headerBytes]byte
-	err = read(r, func(line int64, entry bulk.Entry) error {
-		key, err := mapKey(entry.Key)
+// Sorted returns a source that reads and sorts a whole file before it yields the first key. It fails when it reaches a
+// duplicate. prepare may change each line's key, or return why the line is invalid.
+func Sorted(r io.Reader, prepare func(*mvccpb.KeyValue) error) bulk.Source {
+	return func(fn func(*mvccpb.KeyValue) error) error {
+		sorter, err := bulk.NewSorter()
 		if err != nil {
-			return &LineError{line, err}
+			return err
 		}
-		binary.BigEndian.PutUint64(header[:], uint64(line))
-		header[leasedAt] = 0
-		if entry.Leased {
-			header[leasedAt] = 1
+		defer sorter.Close()
+		var header [headerBytes]byte
+		err = read(r, func(line int64, kv *mvccpb.KeyValue) error {
+			if err := prepare(kv); err != nil {
+				return &LineError{line, err}
+			}
+			binary.BigEndian.PutUint64(header[:], uint64(line))
+			binary.BigEndian.PutUint64(header[leaseAt:], uint64(kv.Lease))
+			binary.BigEndian.PutUint64(header[modRevisionAt:], uint64(kv.ModRevision))
+			if err := sorter.Add(kv.Key, header[:], kv.Value); err != nil {
+				return bulk.TempError(err)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
 		}
-		if err := s.sorter.Add(key, header[:], entry.Value); err != nil {
-			return bulk.TempError(err)
-		}
-		s.Keys++
-		progress(s.Keys)
-		return nil
-	})
-	if err != nil {
-		s.Close()
-		return nil, err
+		return eachSorted(sorter, fn)
 	}
-	return s, nil
 }
 
-// Each is a bulk.Source. It fails when it reaches a duplicate key.
-func (s *Sorted) Each(fn func(bulk.Entry) error) error {
+func eachSorted(sorter *bulk.Sorter, fn func(*mvccpb.KeyValue) error) error {
 	var previousKey []byte
 	var previousLine int64
 	var failed error
-	err := s.sorter.Records(func(r extsort.Record) error {
+	var kv mvccpb.KeyValue
+	err := sorter.Records(func(r extsort.Record) error {
 		line := int64(binary.BigEndian.Uint64(r.Value))
 		if bytes.Equal(r.Key, previousKey) {
 			failed = &LineError{line, fmt.Errorf("duplicate of the key in line %d: remove one", previousLine)}
@@ -76,17 +61,14 @@ func (s *Sorted) Each(fn func(bulk.Entry) error) error {
 		}
 		previousKey = append(previousKey[:0], r.Key...)
 		previousLine = line
-		failed = fn(bulk.Entry{Key: r.Key, Value: r.Value[headerBytes:], Leased: r.Value[leasedAt] == 1})
+		kv.Key, kv.Value = r.Key, r.Value[headerBytes:]
+		kv.Lease = int64(binary.BigEndian.Uint64(r.Value[leaseAt:]))
+		kv.ModRevision = int64(binary.BigEndian.Uint64(r.Value[modRevisionAt:]))
+		failed = fn(&kv)
 		return failed
 	})
 	if failed == nil && err != nil {
 		return bulk.TempError(err)
 	}
 	return failed
-}
-
-// Close removes the temporary directory.
-func (s *Sorted) Close() {
-	s.sorter.Close()
-	_ = os.RemoveAll(s.dir)
 }

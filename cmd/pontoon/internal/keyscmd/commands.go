@@ -22,7 +22,7 @@ with your permissions, so they also work for a tenant. For single keys, use etcd
   pontoon keys dump /app/ --out app.jsonl  # save one to a file
   pontoon keys load /app/ app.jsonl        # create its keys from the file
   pontoon keys rm /app/                    # delete it
-  pontoon keys undo /app/ --to 95322       # get it back`,
+  pontoon keys undo /app/ --at 5m          # get it back`,
 	}, newListCommand(), newUsageCommand(), newDumpCommand(), newLoadCommand(), newRemoveCommand(), newUndoCommand())
 }
 

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -12,8 +13,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -21,14 +24,18 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cmdtest"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/keyfile"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // TestCommandsMatchModel runs each command beside a writer and under faults, and compares all keys of the cluster with
-// a model after each. The writer starts after the command's base revision, so the model needs no order: its puts win.
+// a model after each. The writer starts after the command's base revision, so the model needs no order: its puts and
+// deletes win, unless the command fails and names the key.
 func TestCommandsMatchModel(t *testing.T) {
 	longtest.SlowUnderRace(t)
+	t.Parallel()
 	c := startCluster(t, "/blue//p/b,/blue//p/c,/p/b,/p/c")
 	lease, err := c.root.Grant(t.Context(), 3600)
 	c.must(lease, err)
@@ -36,10 +43,10 @@ func TestCommandsMatchModel(t *testing.T) {
 		m := &model{cluster: c, rand: rand.New(rand.NewPCG(seed, 0)), seed: seed, lease: lease.ID}
 		m.caller = callers[seed%uint64(len(callers))]
 		m.populate()
-		steps := []func(fault){m.load, m.dump, m.remove, m.undo}
-		faults := []fault{interruption, killedLeader, writeQuota, compaction}
+		steps := []func(fault){m.load, m.dump, m.remove, m.undo, m.remove, m.load}
+		faults := []fault{interruption, killedLeader, writeQuota, compaction, hangup, kill}
 		if seed > 0 {
-			steps = append(steps, m.load, m.undo, m.dump, m.remove)
+			steps = append(steps, m.undo, m.load, m.undo, m.dump, m.remove, m.undo)
 			faults = append(faults, faults...)
 			m.rand.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 		} else {
@@ -50,6 +57,7 @@ func TestCommandsMatchModel(t *testing.T) {
 			step(faults[i])
 		}
 		m.measure()
+		m.loadBesideNewTenant()
 	}
 }
 
@@ -66,10 +74,14 @@ type fault string
 const (
 	noFault      fault = "no fault"
 	interruption fault = "interruption"
+	hangup       fault = "SIGHUP"
+	kill         fault = "SIGKILL"
 	killedLeader fault = "killed leader"
 	writeQuota   fault = "write quota"
 	compaction   fault = "compaction"
 )
+
+var signals = map[fault]os.Signal{interruption: os.Interrupt, hangup: syscall.SIGHUP, kill: os.Kill}
 
 const prefix = "/p/"
 
@@ -113,8 +125,7 @@ func (m *model) randomValue() string {
 func (m *model) inScope(key string) bool { return strings.HasPrefix(key, m.namespace+prefix) }
 
 // put is safe to retry: an attempt that arrives late finds its value, and does nothing.
-func (m *model) put(key string, v value) {
-	var opts []clientv3.OpOption
+func (m *model) put(key string, v value, opts ...clientv3.OpOption) {
 	if v.leased {
 		opts = append(opts, clientv3.WithLease(m.lease))
 	}
@@ -175,20 +186,60 @@ func (m *model) compare(what string, got, want map[string]value) {
 	}
 }
 
-// startWriter puts distinct keys until the returned function is called. That adds them to the model.
+// deleteKey deletes a key. It puts an absent one first, so that the deletion is an event.
+func (m *model) deleteKey(key, data string) {
+	if _, exists := m.before.keys[key]; !exists {
+		m.put(key, value{data: data})
+	}
+	m.retry(func(ctx context.Context) error {
+		_, err := m.root.Delete(ctx, key)
+		return err
+	})
+}
+
+// leaseBriefly puts a key with a new lease, and revokes that.
+func (m *model) leaseBriefly(key, data string) {
+	var id clientv3.LeaseID
+	m.retry(func(ctx context.Context) error {
+		granted, err := m.root.Grant(ctx, 3600)
+		if err == nil {
+			id = granted.ID
+		}
+		return err
+	})
+	m.put(key, value{data: data}, clientv3.WithLease(id))
+	m.retry(func(ctx context.Context) error {
+		if _, err := m.root.Revoke(ctx, id); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			return err
+		}
+		return nil
+	})
+}
+
+// startWriter puts, leases and deletes distinct keys until the returned function is called. That updates the model.
 func (m *model) startWriter() (stop func()) {
-	planned := map[string]value{}
+	type action struct {
+		value
+		remove func(key, data string) // nil: the value is put, and stays
+	}
+	planned := map[string]action{}
+	removals := []func(key, data string){nil, nil, nil, m.deleteKey, m.deleteKey, m.leaseBriefly}
 	for range 40 {
 		m.puts++
-		planned[m.namespace+m.randomKey()] = value{data: fmt.Sprint("concurrent ", m.seed, " ", m.puts)}
+		v := value{fmt.Sprint("concurrent ", m.seed, " ", m.puts), m.rand.IntN(4) == 0}
+		planned[m.namespace+m.randomKey()] = action{v, removals[m.rand.IntN(len(removals))]}
 	}
-	written := map[string]value{}
+	done := map[string]action{}
 	stopping := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for key, v := range planned {
-			m.put(key, v)
-			written[key] = v
+		for key, a := range planned {
+			if a.remove != nil {
+				a.remove(key, a.data)
+			} else {
+				m.put(key, a.value)
+			}
+			done[key] = a
 			select {
 			case <-stopping:
 				return
@@ -199,11 +250,19 @@ func (m *model) startWriter() (stop func()) {
 	return func() {
 		close(stopping)
 		wg.Wait()
-		maps.Copy(m.keys, written)
+		for key, a := range done {
+			m.keys[key] = a.value
+			if a.remove != nil {
+				delete(m.keys, key)
+			}
+		}
 	}
 }
 
-// run runs a command. It calls meanwhile at the first output, which for a write is its preview.
+// announcement precedes the command that resumes a write, and the first of its changes.
+const announcement = "resume it with:\n"
+
+// run runs a command. It calls meanwhile at the first output of a read, and once a write has been announced.
 func (m *model) run(args []string, meanwhile func(*os.Process)) (stdout string, code int) {
 	cmd := pontoon(m.t, args...)
 	cmd.Env = append(cmd.Env, "ETCDCTL_USER="+m.user+":pw")
@@ -214,16 +273,25 @@ func (m *model) run(args []string, meanwhile func(*os.Process)) (stdout string, 
 	m.must(nil, cmd.Start())
 	out := bufio.NewReader(pipe)
 	_, _ = out.Peek(1)
+	for writes := slices.Contains(args, "--yes"); writes && err == nil && !strings.Contains(stdout, announcement+"  pontoon"); {
+		var line string
+		line, err = out.ReadString('\n')
+		stdout += line
+	}
 	meanwhile(cmd.Process)
-	printed, _ := io.ReadAll(out)
+	rest, _ := io.ReadAll(out)
+	stdout += string(rest)
 	_ = cmd.Wait()
-	m.t.Logf("seed %d: pontoon %s\n%.1200s%s", m.seed, strings.Join(args, " "), printed, &stderr)
-	return string(printed), cmd.ProcessState.ExitCode()
+	m.t.Logf("seed %d: pontoon %s\n%.2500s%s", m.seed, strings.Join(args, " "), stdout, &stderr)
+	return stdout, cmd.ProcessState.ExitCode()
 }
 
 func (m *model) command(verb string, args ...string) []string {
 	return slices.Concat([]string{"keys", verb, prefix, "--endpoints", strings.Join(m.endpoints, ",")}, m.flags, args)
 }
+
+// killed is the exit code of a process that a signal has ended.
+const killed = -1
 
 // runUnder runs a command beside the writer, and injects a fault. It resumes an interrupted write.
 func (m *model) runUnder(f fault, args []string) (stdout string, code int) {
@@ -240,8 +308,8 @@ func (m *model) runUnder(f fault, args []string) (stdout string, code int) {
 		stopWriter = m.startWriter()
 		time.Sleep(time.Duration(m.rand.IntN(100)) * time.Millisecond) // varies where the fault strikes
 		switch f {
-		case interruption:
-			_ = command.Signal(os.Interrupt) // it may have finished
+		case interruption, hangup, kill:
+			_ = command.Signal(signals[f]) // it may have finished
 		case killedLeader:
 			m.kill(leader)
 		case compaction:
@@ -253,7 +321,7 @@ func (m *model) runUnder(f fault, args []string) (stdout string, code int) {
 			m.must(m.root.Compact(m.t.Context(), m.compacted))
 		}
 	})
-	if _, resume, ok := strings.Cut(stdout, "To resume"); ok && code == cli.ExitInterrupted {
+	if _, resume, ok := strings.Cut(stdout, announcement); ok && (code == cli.ExitInterrupted || code == killed) {
 		return m.run(cmdtest.Paste(m.t, resume)[0], func(*os.Process) {})
 	}
 	return stdout, code
@@ -261,19 +329,27 @@ func (m *model) runUnder(f fault, args []string) (stdout string, code int) {
 
 // write runs load, rm or undo. The model must already have its effect.
 func (m *model) write(f fault, conflicts bool, verb string, args ...string) {
-	_, code := m.runUnder(f, m.command(verb, append(args, "--yes", "--rate=800")...))
-	interruptedAtExit := f == interruption && code == -1
-	if code != exitConflicts && (code != 0 || conflicts) && !interruptedAtExit {
+	requested := maps.Clone(m.keys)
+	stdout, code := m.runUnder(f, m.command(verb, append(args, "--yes", "--rate=800")...))
+	for key, v := range m.scoped(requested) {
+		if strings.Contains(stdout, strconv.Quote(strings.TrimPrefix(key, m.namespace))+" (revived)") {
+			m.keys[key], conflicts = v, true
+		}
+	}
+	killedAtExit := signals[f] != nil && code == killed
+	if code != exitConflicts && (code != 0 || conflicts) && !killedAtExit {
 		m.t.Fatalf("seed %d: %s exited with %d", m.seed, verb, code)
 	}
 }
 
-// merge applies the rules of load and undo to the model, and reports whether a key keeps another value.
+// merge applies the rules of load and undo to the model, and reports whether there is a conflict.
 func (m *model) merge(source map[string]value, overwrite bool) (conflicts bool) {
 	for key, wanted := range source {
 		live, exists := m.keys[key]
 		switch {
-		case !m.inScope(key), wanted.leased, live.leased:
+		case !m.inScope(key), wanted.leased:
+		case live.leased:
+			conflicts = true
 		case !exists, overwrite:
 			m.keys[key] = wanted
 		case live != wanted:
@@ -334,6 +410,9 @@ func (m *model) scoped(keys map[string]value) map[string]value {
 
 func (m *model) dump(f fault) {
 	stdout, code := m.runUnder(f, m.command("dump"))
+	if code == killed {
+		return
+	}
 	if code != 0 && (f == interruption || f == compaction) {
 		if stdout != "" && !strings.HasSuffix("\n"+stdout, "\nINCOMPLETE: pontoon keys dump has failed\n") {
 			m.t.Errorf("seed %d: the output of a failed dump looks complete", m.seed)
@@ -354,6 +433,31 @@ func (m *model) dump(f fault) {
 		m.t.Fatalf("seed %d: dump exited with %d, and has %d distinct keys", m.seed, code, len(got))
 	}
 	m.compare("the dump", got, m.scoped(m.before.keys))
+}
+
+// loadBesideNewTenant creates a tenant at some keys of a running load. Exactly one of the two must succeed.
+func (m *model) loadBesideNewTenant() {
+	name := fmt.Sprint("new", m.seed)
+	dir := "/" + name + "/"
+	var file bytes.Buffer
+	for i := range 120 {
+		fmt.Fprintf(&file, `{"key":"%s%d/%d","value":"v"}`+"\n", dir, i/40, i)
+	}
+	path := filepath.Join(m.t.TempDir(), "keys.jsonl")
+	m.must(nil, os.WriteFile(path, file.Bytes(), 0o600))
+	create := &pontoonpb.TenantCreateRequest{Name: name, Password: "pw", Prefix: fmt.Appendf(nil, "%s%d/", dir, m.rand.IntN(3))}
+	var createErr error
+	m.caller = caller{user: "root"}
+	_, code := m.run([]string{"keys", "load", dir, path, "--yes", "--rate=200", "--endpoints", m.endpoints[0]}, func(*os.Process) {
+		_, createErr = pontoonpb.NewTenantsClient(m.root.ActiveConnection()).TenantCreate(m.t.Context(), create)
+	})
+	loaded, err := m.root.Get(m.t.Context(), string(create.Prefix), clientv3.WithPrefix(), clientv3.WithCountOnly())
+	m.must(loaded, err)
+	tenantWon := createErr == nil && code == 1 && loaded.Count == 0
+	loadWon := createErr != nil && code == 0 && loaded.Count == 40
+	if !tenantWon && !loadWon {
+		m.t.Fatalf("seed %d: load exited with %d, and wrote %d keys of a tenant whose creation returned %v", m.seed, code, loaded.Count, createErr)
+	}
 }
 
 // measure checks du and ls, while the writer runs.

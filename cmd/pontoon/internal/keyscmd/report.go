@@ -1,27 +1,44 @@
 package keyscmd
 
 import (
+	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/keyfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/spf13/pflag"
 )
 
 func count(n int64, noun string) string { return humanize.Count(int(n), noun) }
 
+const recordsNote = "Skipped: %s under " + gate.StatePrefix + ", which has the cluster's own records.\n"
+
+// reasons has the name of each kind of conflict in JSON, and the words that follow a number of such keys.
+var reasons = [bulk.Reasons]struct{ name, text string }{
+	bulk.Differs:  {"differs", "with another value, which --overwrite replaces"},
+	bulk.Newer:    {"written", "written after the command's first start, which only a later run would change"},
+	bulk.Outdated: {"outdated", "written since the dump"},
+	bulk.Deleted:  {"deleted", "deleted by another client"},
+	bulk.Leased:   {"leased", "that another client has put with a lease"},
+	bulk.Revived:  {"revived", "created again just after a deletion by another client, which may have to be repeated"},
+}
+
 // preview prints what a write is about to do.
 func (w *write) preview(c *bulk.Changes, tenants []bulk.TenantChanges) {
 	out := w.cmd.OutOrStdout()
+	if c.Replace > 0 && w.from.Revision != 0 {
+		fmt.Fprintf(out, "%s will be replaced.\n", count(c.Replace, "newer value"))
+	}
 	if c.Total() == 0 {
 		fmt.Fprintln(out, "Nothing to change.")
 	} else {
@@ -32,6 +49,7 @@ func (w *write) preview(c *bulk.Changes, tenants []bulk.TenantChanges) {
 	}
 	if more := c.Total() - int64(len(c.First)); more > 0 {
 		fmt.Fprintf(out, "  and %d more\n", more)
+		w.previewDirectories(out, c)
 	}
 	for _, note := range []struct {
 		keys int64
@@ -39,16 +57,57 @@ func (w *write) preview(c *bulk.Changes, tenants []bulk.TenantChanges) {
 	}{
 		{c.LeasedDeletions, "That includes %s with a lease, which undo will not bring back.\n"},
 		{c.Same, "Already as wanted: %s.\n"},
-		{c.Differ, "Left alone: %s with another value; --overwrite replaces those.\n"},
-		{c.Newer, "Left alone: %s " + fmt.Sprintf("written after revision %d.\n", w.base)},
-		{c.Extra, "Left alone: %s " + fmt.Sprintf("absent at revision %d; --delete deletes those.\n", w.sourceRevision)},
+		{c.Extra, "Left alone: %s " + fmt.Sprintf("absent at revision %d; --delete deletes those.\n", w.from.Revision)},
 		{c.Skipped, "Skipped: %s with a lease.\n"},
+		{c.Records, recordsNote},
 	} {
 		if note.keys > 0 {
 			fmt.Fprintf(out, note.text, count(note.keys, "key"))
 		}
 	}
+	for _, text := range conflictCounts(&c.Conflicts) {
+		fmt.Fprintf(out, "Left alone: %s.\n", text)
+	}
+	w.previewOrder(out, c)
 	fmt.Fprint(out, bulk.TenantsText(tenants))
+}
+
+// previewDirectories shows what else a prefix such as /shop selects, which the first keys would hide.
+func (w *write) previewDirectories(out io.Writer, c *bulk.Changes) {
+	if bytes.HasSuffix(w.full(w.prefix), []byte("/")) || len(c.Directories) == 0 {
+		return
+	}
+	fmt.Fprintln(out, "The prefix does not end in a slash. By directory:")
+	others := c.Total()
+	for _, dir := range c.Directories {
+		fmt.Fprintf(out, "  %s in %s\n", count(dir.Keys, "key"), bulk.ShortKey(w.visible(dir.Prefix)))
+		others -= dir.Keys
+	}
+	if others > 0 {
+		fmt.Fprintf(out, "  %s elsewhere\n", count(others, "key"))
+	}
+}
+
+func (w *write) previewOrder(out io.Writer, c *bulk.Changes) {
+	switch {
+	case c.Revisions > 1:
+		ordered, unordered := c.Estimate(w.Rate)
+		roundUp := func(d time.Duration) time.Duration { return d.Truncate(time.Second) + time.Second }
+		fmt.Fprintf(out, "The keys keep the order of their revisions. That takes about %v, or %v with --unordered.\n",
+			roundUp(ordered), roundUp(unordered))
+	case !w.options.Ordered && c.Create+c.Replace > 1:
+		fmt.Fprintln(out, "The keys get new revisions in no particular order, which reorders queues.")
+	}
+}
+
+// conflictCounts returns a text such as "2 keys deleted by another client" for each kind of conflict that has occurred.
+func conflictCounts(c *bulk.Conflicts) (texts []string) {
+	for reason, keys := range c.Counts {
+		if keys > 0 {
+			texts = append(texts, count(keys, "key")+" "+reasons[reason].text)
+		}
+	}
+	return texts
 }
 
 type verbCount struct {
@@ -67,35 +126,42 @@ func listCounts(counts []verbCount) string {
 	return strings.Join(parts, " and ")
 }
 
-// result is the answer of load, rm and undo. In a dry run, it has what would change.
+// result is the answer of a write. In a dry run, it has what would change.
 type result struct {
-	DryRun       bool              `json:"dryRun"`
-	Complete     bool              `json:"complete"` // false after an interruption or an error
-	BaseRevision int64             `json:"baseRevision"`
-	Created      int64             `json:"created"`
-	Replaced     int64             `json:"replaced"`
-	Deleted      int64             `json:"deleted"`
-	LeasedKeys   int64             `json:"deletedWithLease"`
-	Unchanged    int64             `json:"unchanged"`
-	Skipped      int64             `json:"skippedWithLease"`
-	Extra        int64             `json:"extra"` // they did not exist at the revision of undo, and stay
-	Conflicts    int64             `json:"conflicts"`
-	First        []keyfile.JSONKey `json:"firstConflicts,omitempty"`
-	Undo         string            `json:"undo,omitempty"`
-	Resume       string            `json:"resume,omitempty"`
+	DryRun         bool       `json:"dryRun"`
+	Complete       bool       `json:"complete"` // false after an interruption or an error
+	BaseRevision   int64      `json:"baseRevision"`
+	SourceRevision int64      `json:"sourceRevision,omitempty"`
+	Created        int64      `json:"created"`
+	Replaced       int64      `json:"replaced"`
+	Deleted        int64      `json:"deleted"`
+	LeasedKeys     int64      `json:"deletedWithLease"`
+	Unchanged      int64      `json:"unchanged"`
+	Skipped        int64      `json:"skippedWithLease"`
+	Records        int64      `json:"skippedRecords"`
+	Extra          int64      `json:"extra"` // they did not exist at the source's revision, and stay
+	Rejected       int64      `json:"rejected"`
+	Conflicts      int64      `json:"conflicts"`
+	First          []conflict `json:"firstConflicts,omitempty"`
+	Undo           string     `json:"undo,omitempty"`
+	Resume         string     `json:"resume,omitempty"`
 
+	newUndo    int64 // the revision of Undo, unless that command was printed before the first write
 	resumeNote string
 }
 
-// conflictsShown is how many conflicting keys are named.
-const conflictsShown = 10
+type conflict struct {
+	keyfile.JSONKey
+	Reason string `json:"reason"`
+}
 
 // report prints the result of a write, and returns the command's error. failure is the error that stopped it.
-func (w *write) report(stdout io.Writer, c *bulk.Changes, applied bulk.Applied, failure error) error {
+func (w *write) report(ctx context.Context, conn *cli.Conn, c *bulk.Changes, applied bulk.Applied, failure error) error {
 	r := &result{
-		DryRun: w.DryRun, Complete: failure == nil, BaseRevision: w.base,
+		DryRun: w.DryRun, Complete: failure == nil, BaseRevision: w.base, SourceRevision: w.from.Revision,
 		Created: applied.Created, Replaced: applied.Replaced, Deleted: applied.Deleted, LeasedKeys: applied.LeasedDeleted,
-		Unchanged: c.Same, Skipped: c.Skipped, Extra: c.Extra, Conflicts: c.Differ + c.Newer + applied.Changed,
+		Unchanged: c.Same, Skipped: c.Skipped, Records: c.Records, Extra: c.Extra,
+		Rejected: applied.Rejected, Conflicts: c.Conflicts.Total(),
 	}
 	if w.DryRun {
 		r.Created = c.Create
@@ -103,37 +169,39 @@ func (w *write) report(stdout io.Writer, c *bulk.Changes, applied bulk.Applied, 
 		r.Deleted = c.Delete
 		r.LeasedKeys = c.LeasedDeletions
 	}
-	conflicts := slices.Concat(applied.Conflicts, c.Conflicts)
-	for _, key := range conflicts[:min(len(conflicts), conflictsShown)] {
-		r.First = append(r.First, keyfile.KeyOf(w.visible(key)))
+	for reason, keys := range c.Conflicts.First {
+		for _, key := range keys {
+			r.First = append(r.First, conflict{keyfile.KeyOf(w.visible(key)), reasons[reason].name})
+		}
 	}
 	// A failed transaction may have taken effect, and so may the run that this one resumes.
-	mayHaveWritten := !w.DryRun && (c.Total() > 0 || w.asOf != 0)
-	if w.showsUndo && mayHaveWritten {
-		r.Undo = w.undoCommand()
+	if mayHaveWritten := !w.DryRun && (c.Total() > 0 || w.AsOf != 0); mayHaveWritten {
+		w.offerUndo(ctx, conn, c, r)
 	}
-	if failure != nil && !errors.Is(failure, binding.ErrChanged) {
+	if failure != nil && !w.DryRun && !errors.Is(failure, binding.ErrChanged) {
 		r.Resume = w.resumeCommand()
 		if w.sourceRevision != 0 {
 			r.resumeNote = fmt.Sprintf(", before revision %d is compacted", w.sourceRevision)
 		}
 	}
-	printErr := w.view.Write(stdout, w.cmd.ErrOrStderr(), r)
+	printErr := w.View.Write(w.stdout, w.cmd.ErrOrStderr(), r)
 	if err := cmp.Or(failure, printErr); err != nil || r.Conflicts == 0 {
 		return err
 	}
-	return &cli.ExitError{Code: exitConflicts, Err: w.conflictError(c, r.Conflicts)}
+	text := fmt.Sprintf("%s: %s", count(r.Conflicts, "conflict"), strings.Join(conflictCounts(&c.Conflicts), "; "))
+	return &cli.ExitError{Code: exitConflicts, Err: errors.New(text)}
 }
 
-func (w *write) conflictError(c *bulk.Changes, conflicts int64) error {
-	var reasons []string
-	if c.Differ > 0 {
-		reasons = append(reasons, fmt.Sprintf("%d with another value, which needs --overwrite", c.Differ))
+func (w *write) offerUndo(ctx context.Context, conn *cli.Conn, c *bulk.Changes, r *result) {
+	revision := w.findUndo(ctx, conn)
+	if revision == 0 {
+		fmt.Fprintf(w.cmd.ErrOrStderr(), "warning: revision %d has been compacted, so only a backup can undo these changes\n", w.base)
+		return
 	}
-	if newer := conflicts - c.Differ; newer > 0 {
-		reasons = append(reasons, fmt.Sprintf("%d written after revision %d, which only a run that starts later would change", newer, w.base))
+	r.Undo = w.undoCommand(c, revision)
+	if revision != w.announced {
+		r.newUndo = revision
 	}
-	return fmt.Errorf("%s left alone: %s", count(conflicts, "key"), strings.Join(reasons, "; "))
 }
 
 // Print implements cli.Answer.
@@ -145,65 +213,17 @@ func (r *result) Print(w io.Writer, _ bool) error {
 	if len(r.First) > 0 {
 		fmt.Fprintln(w, "Conflicts:")
 		for _, key := range r.First {
-			fmt.Fprintf(w, "  %s\n", bulk.ShortKey(key.Bytes()))
+			fmt.Fprintf(w, "  %s (%s)\n", bulk.ShortKey(key.Bytes()), key.Reason)
 		}
 		if more := r.Conflicts - int64(len(r.First)); more > 0 {
 			fmt.Fprintf(w, "  and %d more\n", more)
 		}
 	}
-	commands := term.Unbroken(w) // a wrapped command could not be pasted
-	if r.Undo != "" {
-		fmt.Fprintf(commands, "To undo, until revision %d is compacted:\n  %s\n", r.BaseRevision, r.Undo)
+	if r.newUndo != 0 {
+		printUndo(w, r.newUndo, r.Undo)
 	}
 	if r.Resume != "" {
-		fmt.Fprintf(commands, "To resume%s:\n  %s\n", r.resumeNote, r.Resume)
+		fmt.Fprintf(term.Unbroken(w), "To resume%s:\n  %s\n", r.resumeNote, r.Resume)
 	}
 	return nil
-}
-
-// undoCommand returns the command that brings back what rm has deleted.
-func (w *write) undoCommand() string {
-	flags := append([]string{"--to", fmt.Sprint(w.base)}, w.flagsExcept("as-of", "yes")...)
-	return commandLine("undo", w.args, flags)
-}
-
-// resumeCommand returns this command with its base revision.
-func (w *write) resumeCommand() string {
-	flags := append([]string{"--as-of", fmt.Sprint(w.base)}, w.flagsExcept("as-of")...)
-	return commandLine(w.cmd.Name(), w.args, flags)
-}
-
-// flagsExcept returns the flags of the command line, so that another command reaches the same cluster and tenant. It
-// leaves out secrets.
-func (w *write) flagsExcept(omitted ...string) (words []string) {
-	omitted = append(omitted, "password", "auth-jwt-token")
-	w.cmd.Flags().Visit(func(f *pflag.Flag) {
-		value := f.Value.String()
-		if f.Name == "user" && !w.cmd.Flags().Changed("password") {
-			value, _, _ = strings.Cut(value, ":")
-		}
-		switch {
-		case slices.Contains(omitted, f.Name):
-		case f.NoOptDefVal != "" && value == f.NoOptDefVal:
-			words = append(words, "--"+f.Name)
-		default:
-			words = append(words, "--"+f.Name+"="+value)
-		}
-	})
-	return words
-}
-
-// commandLine returns a command of pontoon keys for a shell.
-func commandLine(verb string, args, flags []string) string {
-	words := slices.Concat(args, flags)
-	looksLikeFlag := func(arg string) bool { return len(arg) > 1 && arg[0] == '-' }
-	if slices.ContainsFunc(args, looksLikeFlag) {
-		words = slices.Concat(flags, []string{"--"}, args)
-	}
-	var line strings.Builder
-	line.WriteString("pontoon keys " + verb)
-	for _, word := range words {
-		line.WriteString(" " + cli.ShellQuote(word))
-	}
-	return line.String()
 }

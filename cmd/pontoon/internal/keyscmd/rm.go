@@ -9,12 +9,12 @@ import (
 )
 
 func newRemoveCommand() *cobra.Command {
-	w := &write{showsUndo: true}
+	w := &write{removes: true}
 	cmd := &cobra.Command{
 		Use:   "rm PREFIX",
 		Short: "Delete the keys of a prefix, without stalling their watchers",
-		Long: `Delete the keys of a prefix in small steps, so that their watchers keep up. The command prints how to undo it. That
-works until the history is compacted, but not for keys with a lease.` + writeHelp,
+		Long: `Delete the keys of a prefix in small steps, so that their watchers keep up. An undo works until the history is
+compacted, which may be before this command ends. It does not bring back keys with a lease.` + writeHelp,
 		Example: "  pontoon keys rm /app/ --dry-run\n  pontoon keys rm /app/ --rate 5000",
 		Args:    cli.OneArg("a key prefix"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -24,10 +24,10 @@ works until the history is compacted, but not for keys with a lease.` + writeHel
 			return w.execute(func(ctx context.Context, c *cli.Conn) (*bulk.Changes, error) {
 				counter := bulk.NewCounter(cmd.ErrOrStderr(), "found")
 				defer counter.End()
-				return bulk.PlanRemoval(ctx, c.KV, w.span(), w.base, counter.Tell)
+				return bulk.PlanRemoval(ctx, c.KV, w.completeOptions(counter))
 			})
 		},
 	}
-	w.registerFlags(cmd, forceAmbiguous)
+	w.registerFlags(cmd, "the prefix is ambiguous, as /t1 is for the tenants /t1/ and /t10/")
 	return cmd
 }

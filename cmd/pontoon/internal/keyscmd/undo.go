@@ -6,61 +6,83 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/spf13/cobra"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 type undoOptions struct {
 	write
-	overwrite, deletions bool
+	deletions, unordered bool
 }
 
 func newUndoCommand() *cobra.Command {
 	o := &undoOptions{}
 	cmd := &cobra.Command{
-		Use:   "undo PREFIX --to REVISION",
-		Short: "Restore the keys of a prefix from the cluster's history",
-		Long: `Write the keys that a prefix had at a revision, as new revisions. By default, only missing keys are created. Keys
-with a lease are skipped. If the revision has been compacted, use pontoon backup restore.
+		Use:   "undo PREFIX (--at TIME | --to REVISION | --from LOCATION)",
+		Short: "Restore the keys of a prefix from the cluster's history, or from a backup",
+		Long: `Write the keys that a prefix had at a point in time, as new revisions and in their former order. By default, only
+missing keys are created. Keys that had a lease are skipped. If the history has been compacted, name a backup
+location with --from. pontoon keys dump takes the same flags, to look at those keys first.
 
-pontoon keys rm prints the revision. For another mistake, subtract one from its revision, which
-etcdctl watch KEY --rev OLDER -w json shows for a damaged key.` + writeHelp,
-		Example: `  pontoon keys undo /app/ --to 95322 --dry-run
+--at never chooses a revision after the time, and prints which one it has chosen.` + writeHelp,
+		Example: `  pontoon keys undo /app/ --at 5m --dry-run
+  pontoon keys undo /app/ --at 10:42 --from s3://backups
   pontoon keys undo /app/ --to 95322 --overwrite --delete`,
 		Args: cli.OneArg("a key prefix"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !cmd.Flags().Changed("to") {
-				return &cli.UsageError{Err: errors.New("--to is required: specify the last revision before the mistake")}
+			if changed := cmd.Flags().Changed; !changed("at") && !changed("to") && !changed("from") {
+				return &cli.UsageError{Err: errors.New("specify a time before the mistake with --at, or a revision with --to")}
 			}
-			if err := cmp.Or(checkRevisionFlag(cmd, "to", o.sourceRevision), o.parseFlags(args)); err != nil {
+			if err := cmp.Or(o.parseFlags(args), openPast(cmd, o.from)); err != nil {
 				return err
 			}
-			return o.execute(o.plan)
+			return o.undo()
 		},
 	}
-	o.registerFlags(cmd, "proceed even if the keys predate their tenant, or the prefix is ambiguous")
+	o.registerFlags(cmd, "the keys predate their tenant or are being adopted, "+forceAmbiguous)
+	registerPast(cmd, o.from, "to", "with --from, the latest backup")
 	fs := cmd.Flags()
-	fs.Int64Var(&o.sourceRevision, "to", 0, "revision to restore")
-	fs.BoolVar(&o.overwrite, "overwrite", false, overwriteUsage)
-	fs.BoolVar(&o.deletions, "delete", false, "also delete the keys that did not exist at that revision")
+	fs.BoolVar(&o.options.Overwrite, "overwrite", false, overwriteUsage)
+	fs.BoolVar(&o.deletions, "delete", false, "also delete the keys that did not exist then")
+	fs.BoolVar(&o.unordered, "unordered", false, bulk.UnorderedUsage)
 	return cmd
 }
 
-func (o *undoOptions) plan(ctx context.Context, c *cli.Conn) (*bulk.Changes, error) {
-	history := func(fn func(bulk.Entry) error) error {
-		return bulk.Scan{Span: o.span(), Revision: o.sourceRevision}.Each(ctx, c.KV, func(kv *mvccpb.KeyValue) error {
-			return fn(bulk.Entry{Key: kv.Key, Value: kv.Value, Leased: kv.Lease != 0})
-		})
-	}
-	extra := bulk.CountExtra
+// Restore is the backupcmd.Restorer. A restore in place is an undo from a backup that also replaces values.
+func Restore(cmd *cobra.Command, r *backupcmd.Restore) error {
+	o := &undoOptions{deletions: r.Deletions, unordered: r.Unordered}
+	o.Flags, o.from, o.cmd = &r.Flags, &r.From, cmd
+	o.prefix, o.tenantFlag.Name = r.Prefix, r.From.Tenant
+	o.options.Overwrite = true
+	return o.undo()
+}
+
+func (o *undoOptions) undo() error {
+	o.from.Tenant, o.from.Force = o.tenantFlag.Name, o.Force
+	o.options.Ordered = !o.unordered
+	o.options.Extra = bulk.CountExtra
 	if o.deletions {
-		extra = bulk.DeleteExtra
+		o.options.Extra = bulk.DeleteExtra
 	}
-	changes, err := o.compare(ctx, c, history, o.overwrite, extra)
+	if o.from.Location != "" {
+		return o.execute(o.planFromBackup)
+	}
+	return o.execute(o.planFromHistory)
+}
+
+func (o *undoOptions) planFromBackup(ctx context.Context, c *cli.Conn) (*bulk.Changes, error) {
+	if err := o.from.PrepareRestore(o.cmd, o.full(o.prefix), o.deletions); err != nil {
+		return nil, err
+	}
+	return o.compare(ctx, c, o.from.Keys(ctx, o.span()))
+}
+
+func (o *undoOptions) planFromHistory(ctx context.Context, c *cli.Conn) (*bulk.Changes, error) {
+	changes, err := o.compare(ctx, c, history(ctx, c, bulk.Scan{Span: o.span(), Revision: o.sourceRevision}, o.Force))
 	if isCompacted(err) {
-		return nil, fmt.Errorf("%s: get older keys from a backup, with pontoon backup restore",
+		return nil, fmt.Errorf("%s: get older keys from a backup, with --from LOCATION or pontoon backup restore",
 			o.compactedText(ctx, c, o.sourceRevision))
 	}
 	return changes, err
