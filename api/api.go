@@ -116,7 +116,8 @@ type PlacementAdmin interface {
 	// Plan asks the placement leader which steps it would take. Every reply also has the nodes, the jobs and
 	// the steps in progress.
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
-	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
+	// ChangeNodeStates fails with codes.Aborted unless the nodes still have the states that the caller has seen.
+	ChangeNodeStates(ctx context.Context, set *pontoonpb.SetNodeState, seen []*pontoonpb.NodeStanding) error
 	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
 	// PutJob records a job, which placement then executes. Kind "move" has Range, From and To.
 	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)

@@ -24,12 +24,13 @@ type fakePlacement struct {
 	silent uint64 // node
 	mu     sync.Mutex
 	states map[ids.NodeID]pontoonpb.NodeState
-	absent ids.NodeID // SetNodeState does not find it
 	jobs   []*pontoonpb.JobRecord
 	ended  []uint64
 	set    map[string][]byte
 	// refusal is the verdict on every change of a node.
 	refusal string
+	// conflicts is how many more changes of nodes fail their condition.
+	conflicts int
 }
 
 func newFakePlacement(c *fakeCluster) *fakePlacement {
@@ -42,13 +43,16 @@ func (f *fakePlacement) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoo
 	}}, f.err
 }
 
-func (f *fakePlacement) SetNodeState(_ context.Context, node ids.NodeID, state pontoonpb.NodeState) error {
+func (f *fakePlacement) ChangeNodeStates(_ context.Context, set *pontoonpb.SetNodeState, _ []*pontoonpb.NodeStanding) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if node == f.absent {
-		return status.Error(codes.NotFound, "no such node")
+	if f.conflicts > 0 {
+		f.conflicts--
+		return status.Error(codes.Aborted, "the states have changed")
 	}
-	f.states[node] = state
+	for _, node := range append(set.Others, set.Node) {
+		f.states[ids.NodeID(node)] = set.State
+	}
 	return f.err
 }
 
@@ -264,7 +268,7 @@ func TestRangeMove(t *testing.T) {
 	}
 }
 
-// TestNodeStates: a change that was safe in its preview is refused if it no longer is. An undrain never is.
+// TestNodeStates: a change that was safe in its preview is refused if it no longer is. It is judged again after a conflict.
 func TestNodeStates(t *testing.T) {
 	_, st, admin := newAdmin(t, 1)
 	ctx := t.Context()
@@ -277,19 +281,13 @@ func TestNodeStates(t *testing.T) {
 	if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), st.refusal) || len(st.states) > 0 {
 		t.Errorf("after a failure: %v; states %v", err, st.states)
 	}
-	if _, err := admin.NodeState(ctx, &pontoonpb.SetNodeState{Node: 1}); err != nil {
-		t.Errorf("undrain: %v", err)
-	}
-	st.refusal = ""
+	st.refusal, st.conflicts = "", 3
 	if _, err := admin.NodeState(ctx, leave); err != nil || st.states[2] != leave.State || st.states[3] != leave.State {
 		t.Errorf("%v; states %v", err, st.states)
 	}
-	// The audit log takes NotFound to mean that nothing has changed.
-	for absent, want := range map[ids.NodeID]codes.Code{2: codes.NotFound, 3: codes.Aborted} {
-		st.absent = absent
-		if _, err := admin.NodeState(ctx, leave); status.Code(err) != want {
-			t.Errorf("without node %v: got %v, want %v", absent, err, want)
-		}
+	st.conflicts = 1000
+	if _, err := admin.NodeState(ctx, leave); status.Code(err) != codes.Aborted {
+		t.Errorf("with endless conflicts: got %v, want Aborted", err)
 	}
 }
 

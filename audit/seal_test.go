@@ -9,6 +9,27 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
+func TestUnseal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := startLog(t, 1, vfs.NewMem())
+		stays, leaves := func() bool { return true }, func() bool { return false }
+		if !l.Unseal(leaves) {
+			t.Error("a log without a seal is not open")
+		}
+		l.sealAndDrain(t.Context())
+		sealedAgain := func() bool {
+			l.sealAndDrain(t.Context())
+			return true
+		}
+		if l.Unseal(leaves) || l.Unseal(sealedAgain) || l.Enter() {
+			t.Error("the seal of a leaving node has ended")
+		}
+		if !l.Unseal(stays) || !l.Enter() {
+			t.Error("the node stays, but its log is sealed")
+		}
+	})
+}
+
 func TestFinalCopyAwaitsCallsInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leaving, heir := startLog(t, 1, vfs.NewMem()), startLog(t, 2, vfs.NewMem())

@@ -91,6 +91,7 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		}
 		m := &pontoonpb.PlacementReply{
 			FirstRange: uint64(r.FirstRange), Job: r.Job, Held: int64(r.Held), AuthVersion: r.AuthFence,
+			ChangedNodeStates: c.ChangeNodeStates != nil,
 		}
 		done(m, authAnswer(m, &r))
 	})
@@ -153,6 +154,9 @@ func (s *Service) answerPlan(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, erro
 }
 
 func commandOf(c *pontoonpb.PlacementCall) *pontoonpb.PlacementCommand {
+	if change := c.GetChangeNodeStates(); len(change.GetNodes()) > 0 {
+		return nodeStatesCommand(change)
+	}
 	switch c := c.GetKind().(type) {
 	case *pontoonpb.PlacementCall_Compact:
 		return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_Compact{Compact: c.Compact}}

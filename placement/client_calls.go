@@ -127,13 +127,6 @@ func (c *Client) AddNode(ctx context.Context, n NodeInfo) error {
 	return err
 }
 
-// SetNodeState sets the state that the operator wants for a node.
-func (c *Client) SetNodeState(ctx context.Context, n ids.NodeID, s pontoonpb.NodeState) error {
-	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_SetNodeState{
-		SetNodeState: &pontoonpb.SetNodeState{Node: uint64(n), State: s}}}, true)
-	return err
-}
-
 // SetLabels changes some labels of a node. An empty value removes a label.
 func (c *Client) SetLabels(ctx context.Context, n ids.NodeID, labels map[string]string) error {
 	if len(labels) == 0 {

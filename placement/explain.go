@@ -111,6 +111,11 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	}
 	out.MoreRefusals = uint32(plan.Unlisted)
 	s.describeNodes(c, out)
+	for i, n := range out.Nodes {
+		if n.Node != nil { // a change is conditional on these states, so they must be those of the forecast, and no newer
+			n.Node.State = pontoonpb.NodeState(now.Nodes[i].State)
+		}
+	}
 	s.putInWords(q, unreplaced, out)
 	if supposed {
 		out.Says = append(out.Says, overview.RuleWarnings(c)...)

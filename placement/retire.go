@@ -33,6 +33,8 @@ var ErrAuditUnreadable = errors.New("failed to read its audit files")
 type retirement struct {
 	copying atomic.Bool           // a goroutine is in inheritAndRemove
 	failed  atomic.Pointer[error] // see RetirementErr
+	// unsealings counts the applied commands that may have ended a seal early, such as an undrain or a node's restart.
+	unsealings atomic.Uint64
 
 	mu     sync.Mutex
 	copies []finalCopy // guarded by mu
@@ -68,6 +70,13 @@ func (r *retirement) noteCopy(node ids.NodeID, sealedUntil time.Duration) {
 	r.copies = append(r.copies, finalCopy{node: node, sealedUntil: sealedUntil})
 	if len(r.copies) > copiesMax {
 		r.copies = r.copies[1:]
+	}
+}
+
+func (r *retirement) noteNodeChange(c *pontoonpb.PlacementCommand) {
+	state := max(c.GetSetNodeState().GetState(), c.GetChangeNodeStates().GetState())
+	if state < pontoonpb.NodeState_NODE_LEAVING {
+		r.unsealings.Add(1)
 	}
 }
 
@@ -189,12 +198,16 @@ func (s *Service) copyAudit(ctx context.Context, from, to ids.NodeID) error {
 	if err := s.cfg.InheritAudit(ctx, AuditCopy{From: from, To: to}); err != nil {
 		return err
 	}
+	unsealings := s.retirement.unsealings.Load()
 	if !s.stillEmptied(from) {
 		return errDecommissionCancelled
 	}
 	sealedUntil := s.cfg.Clock.Now() + s.cfg.AuditSealTime // the seal begins later, so it lasts at least so long
 	if err := s.cfg.InheritAudit(ctx, AuditCopy{From: from, To: to, Final: true}); err != nil {
 		return err
+	}
+	if s.retirement.unsealings.Load() != unsealings { // the node may be leaving again, but have served calls in between
+		return errDecommissionCancelled
 	}
 	s.retirement.noteCopy(from, sealedUntil)
 	return nil
@@ -205,11 +218,14 @@ func (s *Service) stillEmptied(id ids.NodeID) bool {
 	return slices.ContainsFunc(emptied(s.cluster()), func(n balancer.Node) bool { return n.ID == id })
 }
 
+// remove removes a node, unless its decommission is canceled first.
 func (s *Service) remove(n balancer.Node) {
 	s.log.Info("removing a node that has no replicas left", zap.Stringer("node", n.ID), zap.String("name", n.Name))
-	gone := &pontoonpb.SetNodeState{Node: uint64(n.ID), State: pontoonpb.NodeState_NODE_GONE}
-	command := &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_SetNodeState{SetNodeState: gone}}
-	s.proposeAsync(command, func(result catalog.Result) {
+	removal := &pontoonpb.ChangeNodeStates{
+		Nodes: []uint64{uint64(n.ID)}, State: pontoonpb.NodeState_NODE_GONE,
+		Seen: map[uint64]pontoonpb.NodeState{uint64(n.ID): pontoonpb.NodeState_NODE_LEAVING},
+	}
+	s.proposeAsync(nodeStatesCommand(removal), func(result catalog.Result) {
 		if result.Err == nil {
 			s.retirement.noteRemoval(n.ID, s.cfg.Clock.Now())
 		}

@@ -88,6 +88,14 @@ func (s stateMachine) proposeOne(g *multiraft.Group, p proposal) {
 		s.proposeReplicas(g, p)
 		return
 	}
+	if p.command.GetChangeNodeStates() != nil {
+		s.proposeNodeStates(g, p)
+		return
+	}
+	s.proposeCommand(g, p)
+}
+
+func (s stateMachine) proposeCommand(g *multiraft.Group, p proposal) {
 	data := marshalCommand(p.command)
 	if data == nil {
 		p.done(catalog.Result{Err: errNoEffect})
@@ -98,7 +106,7 @@ func (s stateMachine) proposeOne(g *multiraft.Group, p proposal) {
 		p.done(catalog.Result{Err: s.notLeader()})
 		return
 	}
-	s.waiters[index] = waiter{term: s.term, done: p.done}
+	s.waiters[index] = waiter{term: s.term, nodeState: p.command.GetSetNodeState() != nil, done: p.done}
 }
 
 func (s stateMachine) proposeReplicas(g *multiraft.Group, p proposal) {
@@ -319,8 +327,10 @@ func (s stateMachine) applyLocked(
 				w.PutSystem(r.Key, r.Value)
 			}
 		}
-		if len(records) > 0 && (c.GetRegisterNode() != nil || c.GetAddNode() != nil || c.GetSetNodeState() != nil) {
+		setsStates := c.GetSetNodeState() != nil || c.GetChangeNodeStates() != nil
+		if len(records) > 0 && (c.GetRegisterNode() != nil || c.GetAddNode() != nil || setsStates) {
 			s.membershipChangedLocked(e.GetIndex())
+			s.retirement.noteNodeChange(c)
 		}
 		if len(records) > 0 && c.GetFinishUpgrade() != nil {
 			s.log.Info("the cluster has enabled features", zap.Strings("features", s.mu.catalog.InForce()))

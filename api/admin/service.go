@@ -140,7 +140,7 @@ type RaftStatus struct {
 type PlacementAdmin interface {
 	Overviews
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
-	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
+	ChangeNodeStates(ctx context.Context, set *pontoonpb.SetNodeState, seen []*pontoonpb.NodeStanding) error
 	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
 	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
 	EndJob(ctx context.Context, id uint64) error

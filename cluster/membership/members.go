@@ -45,6 +45,16 @@ const (
 // RemoveMember removes a node and returns when the cluster no longer needs it. If the context ends earlier,
 // the node continues to leave.
 func (mg *Manager) RemoveMember(ctx context.Context, id ids.NodeID) error {
+	for {
+		err := mg.judgeAndRemove(ctx, id)
+		if status.Code(err) != codes.Aborted || !clock.Sleep(ctx, removalPoll) {
+			return err
+		}
+	}
+}
+
+// judgeAndRemove fails with codes.Aborted if the state of a node changes between a check and its command.
+func (mg *Manager) judgeAndRemove(ctx context.Context, id ids.NodeID) error {
 	// A new placement leader delays letLeave. That time counts towards removalDoubt, or their sum would exceed
 	// etcdctl's default timeout.
 	began := time.Now()
@@ -68,7 +78,8 @@ func (mg *Manager) RemoveMember(ctx context.Context, id ids.NodeID) error {
 		if ctx.Err() != nil {
 			return stillLeaving(m)
 		}
-		if p, err = mg.cfg.Client.Plan(ctx, &pontoonpb.PlanQuery{}); err == nil {
+		if again, err := mg.cfg.Client.Plan(ctx, &pontoonpb.PlanQuery{}); err == nil {
+			p = again
 			m = StandingOf(p, id) // the member may have died meanwhile
 		}
 	}
@@ -109,7 +120,7 @@ func (mg *Manager) letLeave(ctx context.Context, id ids.NodeID) (*pontoonpb.Plan
 			err = nowhereToGo(p)
 		}
 		if err == nil {
-			return p, mg.cfg.Client.SetNodeState(ctx, id, pontoonpb.NodeState_NODE_LEAVING)
+			return p, mg.cfg.Client.ChangeNodeStates(ctx, leaving, p.Nodes)
 		}
 		// The reason may disappear soon: a new member may not have been heard yet, or is getting its first
 		// replicas.
@@ -159,7 +170,8 @@ func (mg *Manager) removeSilent(ctx context.Context, p *pontoonpb.PlanReply, m *
 		}
 		i := firstNeeding(ds, p, id)
 		if i < 0 {
-			return mg.cfg.Client.SetNodeState(ctx, id, pontoonpb.NodeState_NODE_GONE)
+			removal := &pontoonpb.SetNodeState{Node: uint64(id), State: pontoonpb.NodeState_NODE_GONE}
+			return mg.cfg.Client.ChangeNodeStates(ctx, removal, p.Nodes)
 		}
 		// The range may be exchanging voters at this moment. Then it needs majorities of both the old and the
 		// new ones.

@@ -25,9 +25,9 @@ func (c *change) checkDecommission(ctx context.Context) error {
 			return nil
 		}
 	}
-	leaving := c.named()
-	cannot := "cannot decommission " + c.names(leaving) + ": "
-	if _, live := countStaying(c.preview, leaving); live == 0 {
+	named := c.named()
+	cannot := "cannot decommission " + c.names(named) + ": "
+	if _, live := countStaying(c.preview, named); live == 0 {
 		c.reject(cannot+"no other live node would remain; add one first", 0)
 		return nil
 	}
@@ -37,7 +37,7 @@ func (c *change) checkDecommission(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := checkReplicasKept(c.preview, leaving, settings); err != nil {
+		if err := checkReplicasKept(c.preview, named, settings); err != nil {
 			c.refuse(cannot+err.Error(), 0)
 		}
 	}
@@ -69,10 +69,10 @@ func (c *change) settings(ctx context.Context) (map[string][]byte, error) {
 }
 
 // countStaying counts the voting nodes that remain after a decommission, and the live ones among them.
-func countStaying(preview *pontoonpb.PlanReply, leaving []uint64) (staying, live int) {
+func countStaying(preview *pontoonpb.PlanReply, named []uint64) (staying, live int) {
 	for _, s := range preview.GetNodes() {
 		n := s.GetNode()
-		leaves := n.GetState() >= pontoonpb.NodeState_NODE_LEAVING || slices.Contains(leaving, n.GetId())
+		leaves := n.GetState() >= pontoonpb.NodeState_NODE_LEAVING || slices.Contains(named, n.GetId())
 		if leaves || ids.IsLearner(n.GetLabels()) {
 			continue
 		}
@@ -86,8 +86,8 @@ func countStaying(preview *pontoonpb.PlanReply, leaving []uint64) (staying, live
 
 // checkReplicasKept returns an error if a decommission would cost keys the replicas that a rule or the replicas setting
 // asks for. The default factor may shrink with the cluster, but not because some of the remaining nodes are down.
-func checkReplicasKept(preview *pontoonpb.PlanReply, leaving []uint64, settings map[string][]byte) error {
-	staying, live := countStaying(preview, leaving)
+func checkReplicasKept(preview *pontoonpb.PlanReply, named []uint64, settings map[string][]byte) error {
+	staying, live := countStaying(preview, named)
 	set, _ := placement.SettingsOf(balancer.Settings{}, settings[placement.BalanceSetting], nil) // the cluster ignores invalid values too
 	rules := rule.FromSettings(settings).All()
 	if !slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Prefix == "" }) {

@@ -48,7 +48,6 @@ func TestDecommissionKeepsReplicas(t *testing.T) {
 }
 
 func TestFactorNote(t *testing.T) {
-	const gone, draining = pontoonpb.NodeState_NODE_GONE, pontoonpb.NodeState_NODE_DRAINING
 	for _, tc := range []struct {
 		members, node uint64 // the nodes above members have joined
 		state         pontoonpb.NodeState

@@ -30,15 +30,15 @@ func (c *change) checkDrain(ctx context.Context) error {
 	// A new placement leader lacks reports of who leads, so the replicas' own answers count too.
 	led := s.where(func(r *pontoonpb.RangeInfo) bool { return r.Leader == node.Node.Id })
 	c.verdict.Leaders = max(node.Leaders, uint32(len(led)))
-	draining := node.Node.State == pontoonpb.NodeState_NODE_DRAINING
+	drained := node.Node.State == draining
 	switch {
 	case danger == "":
-		c.verdict.SafeToStop = draining && c.verdict.Leaders == 0
+		c.verdict.SafeToStop = drained && c.verdict.Leaders == 0
 		c.warnOfOtherDrains(s)
 	case c.request.BestEffort:
 		c.warn("Warning: " + danger + ".")
-	case draining:
-		c.refuse(fmt.Sprintf("%s. The node is drained; run pontoon node undrain %s to return it to service",
+	case drained:
+		c.refuse(fmt.Sprintf("%s. %s is drained; run pontoon node undrain %[2]s to return it to service",
 			danger, c.name(node.Node.Id)), patience)
 	default:
 		c.refuse(danger+". Nothing was changed; use --no-wait to move the leaders anyway", patience)

@@ -3,6 +3,7 @@ package nodechange
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -77,8 +78,8 @@ func (j Judge) examine(ctx context.Context, query *pontoonpb.PlanQuery) (*change
 		if n == nil {
 			return nil, rpctypes.ErrGRPCMemberNotFound
 		}
-		if isGone(n) && request.State != pontoonpb.NodeState_NODE_GONE {
-			c.reject(c.name(id)+" has been removed from the cluster; see pontoon node list", 0)
+		if from := n.Node.State; !transitions[transition{from, request.State}] {
+			c.reject(fmt.Sprintf(whyNot[from], c.name(id)), 0)
 			return c, nil
 		}
 		if !isGone(n) && !slices.Contains(c.nodes, n) {
@@ -86,14 +87,24 @@ func (j Judge) examine(ctx context.Context, query *pontoonpb.PlanQuery) (*change
 		}
 	}
 	switch request.State {
-	case pontoonpb.NodeState_NODE_DRAINING:
+	case up:
+		c.noteCancellation()
+	case draining:
 		err = c.checkDrain(ctx)
-	case pontoonpb.NodeState_NODE_LEAVING:
+	case leaving:
 		err = c.checkDecommission(ctx)
-	case pontoonpb.NodeState_NODE_GONE:
+	case gone:
 		err = c.checkRemoval(ctx)
 	}
 	return c, err
+}
+
+// noteCancellation says if an undrain ends a decommission. An undrain is always safe.
+func (c *change) noteCancellation() {
+	if n := c.nodes[0].Node; n.State == leaving {
+		c.verdict.CancelsDecommission = true
+		c.warn("This cancels the decommission of " + c.name(n.Id) + ".")
+	}
 }
 
 // refuse refuses the request, unless an earlier reason already does.

@@ -18,6 +18,7 @@ type fakeCluster struct {
 	down      []uint64 // placement knows that these are unreachable
 	mute      uint64   // this one does not respond, which placement has not noticed
 	draining  []uint64
+	states    map[uint64]pontoonpb.NodeState // of further nodes
 	failed    replicaKey
 	lag       time.Duration          // for which the replica of range 7 on n3 lacks committed entries
 	connected time.Duration          // for which the judge's node still reaches those that are down
@@ -31,6 +32,7 @@ func (f *fakeCluster) Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.Pl
 	p := &pontoonpb.PlanReply{Shortfall: f.shortfall}
 	for id := uint64(1); id <= 5; id++ {
 		n := &pontoonpb.NodeStanding{Node: &pontoonpb.NodeRecord{Id: id, Name: fmt.Sprint("n", id)}, Live: !slices.Contains(f.down, id)}
+		n.Node.State = f.states[id]
 		if slices.Contains(f.draining, id) {
 			n.Node.State = pontoonpb.NodeState_NODE_DRAINING
 		}
@@ -96,6 +98,7 @@ func parseRequest(text string) *pontoonpb.SetNodeState {
 
 func TestVerdicts(t *testing.T) {
 	blocksRestart, blocksPeers := &pontoonpb.NodeProblem{BlocksRestart: true}, &pontoonpb.NodeProblem{BlocksPeers: true}
+	leaves := fakeCluster{states: map[uint64]pontoonpb.NodeState{2: leaving, 4: gone}}
 	for name, tc := range map[string]struct {
 		cluster          fakeCluster
 		request          string
@@ -124,6 +127,14 @@ func TestVerdicts(t *testing.T) {
 		"another cannot restart":      {cluster: fakeCluster{problem: blocksRestart}, request: "DRAINING 1"},
 		"a peer would reject it":      {cluster: fakeCluster{problem: blocksPeers}, request: "DRAINING 1", refusal: "cannot restart n1 safely: n2"},
 		"a harmless problem":          {cluster: fakeCluster{problem: &pontoonpb.NodeProblem{Severe: true}}, request: "DRAINING 2"},
+		"drain a leaving node":        {cluster: leaves, request: "DRAINING 2 force best-effort", refusal: "n2 is being decommissioned"},
+		"drain beside a leaving node": {cluster: leaves, request: "DRAINING 3"},
+		"cancel a decommission":       {cluster: leaves, request: "UP 2", warning: "cancels the decommission of n2"},
+		"repeat a decommission":       {cluster: leaves, request: "LEAVING 2"},
+		"undrain":                     {cluster: fakeCluster{draining: []uint64{2}, down: []uint64{2, 3}}, request: "UP 2"},
+		"undrain a removed node":      {cluster: leaves, request: "UP 4", refusal: "n4 has been removed"},
+		"decommission a removed node": {cluster: leaves, request: "LEAVING 34", refusal: "n4 has been removed"},
+		"repeat a removal":            {cluster: leaves, request: "GONE 4"},
 		"decommission":                {request: "LEAVING 23"},
 		"decommission a stopped node": {cluster: fakeCluster{down: []uint64{3}}, request: "LEAVING 23 force best-effort", refusal: "--lost"},
 		"decommission all":            {request: "LEAVING 12345 force best-effort", refusal: "no other live node"},
@@ -172,5 +183,15 @@ func TestQuorumWhileVotersChange(t *testing.T) {
 	}
 	if hasQuorum(r, 3) {
 		t.Error("a quorum with two of the four old voters")
+	}
+}
+
+func TestEveryRefusedTransitionIsExplained(t *testing.T) {
+	for from := up; from <= gone; from++ {
+		for to := up; to <= gone; to++ {
+			if !transitions[transition{from, to}] && whyNot[from] == "" {
+				t.Errorf("whyNot has no reason against the transition from %v to %v", from, to)
+			}
+		}
 	}
 }

@@ -41,11 +41,7 @@ func (c *change) checkRemoval(ctx context.Context) error {
 		c.warn("Warning: " + danger + ". The removal can make this outage permanent.")
 		return nil
 	}
-	subject := "the node"
-	if len(nodes) > 1 {
-		subject = "the nodes"
-	}
 	c.refuse(fmt.Sprintf("%s, and the removal would make the outage permanent: start the unreachable nodes; if they are lost, "+
-		"run pontoon range recover; --force removes %s anyway", danger, subject), stranded.patience())
+		"run pontoon range recover; --force removes %s anyway", danger, c.names(nodes)), stranded.patience())
 	return nil
 }

@@ -387,7 +387,8 @@ func (r *run) removeNodes(ctx context.Context, lost []ids.NodeID) error {
 	defer cancel()
 	r.s.cfg.Client.Hint(r.Placement.Survivor.Node)
 	for _, id := range lost {
-		err := r.s.cfg.Client.SetNodeState(ctx, id, pontoonpb.NodeState_NODE_GONE)
+		removal := &pontoonpb.SetNodeState{Node: uint64(id), State: pontoonpb.NodeState_NODE_GONE}
+		err := r.s.cfg.Client.ChangeNodeStates(ctx, removal, nil) // it is lost, whatever its state
 		if err != nil && status.Code(err) != codes.NotFound {
 			return err
 		}

@@ -210,6 +210,8 @@ func (k *Catalog) Apply(c *pontoonpb.PlacementCommand) (Result, []Record) {
 			return k.setLabels(ids.NodeID(c.SetNodeState.GetNode()), labels)
 		}
 		return k.setNodeState(ids.NodeID(c.SetNodeState.GetNode()), c.SetNodeState.GetState())
+	case *pontoonpb.PlacementCommand_ChangeNodeStates:
+		return k.changeNodeStates(c.ChangeNodeStates)
 	case *pontoonpb.PlacementCommand_PutJob:
 		return k.putJob(JobFromProto(c.PutJob))
 	case *pontoonpb.PlacementCommand_EndJob:
@@ -363,9 +365,7 @@ func (k *Catalog) setNodeState(id ids.NodeID, s pontoonpb.NodeState) (Result, []
 	case n.State == s:
 		return Result{}, nil
 	case n.State == pontoonpb.NodeState_NODE_GONE:
-		return Result{
-			Err: status.Errorf(codes.FailedPrecondition, "pontoon: node %v %s was removed", id, n.Name),
-		}, nil
+		return Result{Err: removedError(n)}, nil
 	}
 	n.State = s
 	k.nodes[id] = n

@@ -38,6 +38,8 @@ const (
 	FeatureOperator          = "operator"
 	FeatureReservedSequencer = "reserved-sequencer"
 
+	FeatureConditionalStates = "conditional-states"
+
 	FeatureDeletedHistory  = "deleted-history"
 	FeatureSealedManifests = "sealed-manifests"
 	FeatureEndedLeases     = "ended-leases"
@@ -71,6 +73,8 @@ var gated = []feature{
 	{FeatureDeletedHistory, "backups without the history of deleted tenants"},
 	// 0.9.0 cannot read such a manifest.
 	{FeatureSealedManifests, "encrypted backups whose manifests name no keys or tenants"},
+	// A replica of 0.9.0 rejects the command, and so would differ from the others.
+	{FeatureConditionalStates, "changing the states of several nodes in one step"},
 	// A replica of 0.9.0 would neither keep nor remove these records.
 	{FeatureEndedLeases, "the TTLs of revoked leases in backups"},
 	// A replica of 0.9.0 rejects the reservation of a prefix, and so would differ from the others.

@@ -3282,7 +3282,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x06leases\x18\x02 \x01(\x03R\x06leases\x12\x1e\n" +
 	"\n" +
 	"namespaces\x18\x03 \x01(\x03R\n" +
-	"namespaces2\x95\x0e\n" +
+	"namespaces2\x98\x0e\n" +
 	"\x05Admin\x12H\n" +
 	"\tRangeList\x12\x1b.pontoonpb.RangeListRequest\x1a\x1c.pontoonpb.RangeListResponse\"\x00\x12H\n" +
 	"\tRangeShow\x12\x1b.pontoonpb.RangeShowRequest\x1a\x1c.pontoonpb.RangeShowResponse\"\x00\x12L\n" +
@@ -3295,8 +3295,8 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"RangeCheck\x12\x1c.pontoonpb.RangeCheckRequest\x1a\x1d.pontoonpb.RangeCheckResponse\"\x00\x12S\n" +
 	"\fSnapshotSave\x12\x1e.pontoonpb.SnapshotSaveRequest\x1a\x1f.pontoonpb.SnapshotSaveResponse\"\x000\x01\x124\n" +
-	"\x04Plan\x12\x14.pontoonpb.PlanQuery\x1a\x14.pontoonpb.PlanReply\"\x00\x12;\n" +
-	"\tNodeState\x12\x17.pontoonpb.SetNodeState\x1a\x13.pontoonpb.Recorded\"\x00\x122\n" +
+	"\x04Plan\x12\x14.pontoonpb.PlanQuery\x1a\x14.pontoonpb.PlanReply\"\x00\x12>\n" +
+	"\tNodeState\x12\x17.pontoonpb.SetNodeState\x1a\x16.pontoonpb.NodeVerdict\"\x00\x122\n" +
 	"\x06JobEnd\x12\x11.pontoonpb.EndJob\x1a\x13.pontoonpb.Recorded\"\x00\x12E\n" +
 	"\bSettings\x12\x1a.pontoonpb.SettingsRequest\x1a\x1b.pontoonpb.SettingsResponse\"\x00\x12=\n" +
 	"\n" +
@@ -3392,10 +3392,11 @@ var file_admin_proto_goTypes = []any{
 	(*RangesRequest)(nil),           // 58: pontoonpb.RangesRequest
 	(*KeysRequest)(nil),             // 59: pontoonpb.KeysRequest
 	(*PlanReply)(nil),               // 60: pontoonpb.PlanReply
-	(*OverviewResponse)(nil),        // 61: pontoonpb.OverviewResponse
-	(*RangesResponse)(nil),          // 62: pontoonpb.RangesResponse
-	(*KeysResponse)(nil),            // 63: pontoonpb.KeysResponse
-	(*HeatResponse)(nil),            // 64: pontoonpb.HeatResponse
+	(*NodeVerdict)(nil),             // 61: pontoonpb.NodeVerdict
+	(*OverviewResponse)(nil),        // 62: pontoonpb.OverviewResponse
+	(*RangesResponse)(nil),          // 63: pontoonpb.RangesResponse
+	(*KeysResponse)(nil),            // 64: pontoonpb.KeysResponse
+	(*HeatResponse)(nil),            // 65: pontoonpb.HeatResponse
 }
 var file_admin_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.MemoryResponse.nodes:type_name -> pontoonpb.NodeMemory
@@ -3479,18 +3480,18 @@ var file_admin_proto_depIdxs = []int32{
 	16, // 78: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
 	37, // 79: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
 	60, // 80: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
-	18, // 81: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
+	61, // 81: pontoonpb.Admin.NodeState:output_type -> pontoonpb.NodeVerdict
 	18, // 82: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
 	20, // 83: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
 	18, // 84: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
 	18, // 85: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
 	9,  // 86: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
 	2,  // 87: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
-	61, // 88: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
-	62, // 89: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
-	63, // 90: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
+	62, // 88: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
+	63, // 89: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
+	64, // 90: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
 	35, // 91: pontoonpb.Admin.RevisionAt:output_type -> pontoonpb.RevisionAtResponse
-	64, // 92: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
+	65, // 92: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
 	46, // 93: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
 	47, // 94: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
 	48, // 95: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse

@@ -76,7 +76,7 @@ type AdminClient interface {
 	// Plan returns the planned and running rebalancing steps, and the state of each node.
 	Plan(ctx context.Context, in *PlanQuery, opts ...grpc.CallOption) (*PlanReply, error)
 	// NodeState drains, undrains, decommissions or removes nodes, unless that is unsafe. Plan with suppose previews the same verdict.
-	NodeState(ctx context.Context, in *SetNodeState, opts ...grpc.CallOption) (*Recorded, error)
+	NodeState(ctx context.Context, in *SetNodeState, opts ...grpc.CallOption) (*NodeVerdict, error)
 	// JobEnd cancels a job. Its completed steps are not rolled back.
 	JobEnd(ctx context.Context, in *EndJob, opts ...grpc.CallOption) (*Recorded, error)
 	// Settings returns all cluster settings.
@@ -218,9 +218,9 @@ func (c *adminClient) Plan(ctx context.Context, in *PlanQuery, opts ...grpc.Call
 	return out, nil
 }
 
-func (c *adminClient) NodeState(ctx context.Context, in *SetNodeState, opts ...grpc.CallOption) (*Recorded, error) {
+func (c *adminClient) NodeState(ctx context.Context, in *SetNodeState, opts ...grpc.CallOption) (*NodeVerdict, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(Recorded)
+	out := new(NodeVerdict)
 	err := c.cc.Invoke(ctx, Admin_NodeState_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -415,7 +415,7 @@ type AdminServer interface {
 	// Plan returns the planned and running rebalancing steps, and the state of each node.
 	Plan(context.Context, *PlanQuery) (*PlanReply, error)
 	// NodeState drains, undrains, decommissions or removes nodes, unless that is unsafe. Plan with suppose previews the same verdict.
-	NodeState(context.Context, *SetNodeState) (*Recorded, error)
+	NodeState(context.Context, *SetNodeState) (*NodeVerdict, error)
 	// JobEnd cancels a job. Its completed steps are not rolled back.
 	JobEnd(context.Context, *EndJob) (*Recorded, error)
 	// Settings returns all cluster settings.
@@ -485,7 +485,7 @@ func (UnimplementedAdminServer) SnapshotSave(*SnapshotSaveRequest, grpc.ServerSt
 func (UnimplementedAdminServer) Plan(context.Context, *PlanQuery) (*PlanReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Plan not implemented")
 }
-func (UnimplementedAdminServer) NodeState(context.Context, *SetNodeState) (*Recorded, error) {
+func (UnimplementedAdminServer) NodeState(context.Context, *SetNodeState) (*NodeVerdict, error) {
 	return nil, status.Error(codes.Unimplemented, "method NodeState not implemented")
 }
 func (UnimplementedAdminServer) JobEnd(context.Context, *EndJob) (*Recorded, error) {

@@ -123,7 +123,7 @@ func (x ExchangeAnswer_Refusal) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExchangeAnswer_Refusal.Descriptor instead.
 func (ExchangeAnswer_Refusal) EnumDescriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{23, 0}
+	return file_placement_proto_rawDescGZIP(), []int{24, 0}
 }
 
 // PlacementCommand is one entry of the placement group's log.
@@ -141,6 +141,7 @@ type PlacementCommand struct {
 	//	*PlacementCommand_PutSetting
 	//	*PlacementCommand_AddNode
 	//	*PlacementCommand_SetNodeState
+	//	*PlacementCommand_ChangeNodeStates
 	//	*PlacementCommand_PutJob
 	//	*PlacementCommand_EndJob
 	//	*PlacementCommand_PutHold
@@ -281,6 +282,15 @@ func (x *PlacementCommand) GetSetNodeState() *SetNodeState {
 	return nil
 }
 
+func (x *PlacementCommand) GetChangeNodeStates() *ChangeNodeStates {
+	if x != nil {
+		if x, ok := x.Kind.(*PlacementCommand_ChangeNodeStates); ok {
+			return x.ChangeNodeStates
+		}
+	}
+	return nil
+}
+
 func (x *PlacementCommand) GetPutJob() *JobRecord {
 	if x != nil {
 		if x, ok := x.Kind.(*PlacementCommand_PutJob); ok {
@@ -397,6 +407,10 @@ type PlacementCommand_SetNodeState struct {
 	SetNodeState *SetNodeState `protobuf:"bytes,10,opt,name=set_node_state,json=setNodeState,proto3,oneof"`
 }
 
+type PlacementCommand_ChangeNodeStates struct {
+	ChangeNodeStates *ChangeNodeStates `protobuf:"bytes,45,opt,name=change_node_states,json=changeNodeStates,proto3,oneof"`
+}
+
 type PlacementCommand_PutJob struct {
 	PutJob *JobRecord `protobuf:"bytes,11,opt,name=put_job,json=putJob,proto3,oneof"`
 }
@@ -448,6 +462,8 @@ func (*PlacementCommand_PutSetting) isPlacementCommand_Kind() {}
 func (*PlacementCommand_AddNode) isPlacementCommand_Kind() {}
 
 func (*PlacementCommand_SetNodeState) isPlacementCommand_Kind() {}
+
+func (*PlacementCommand_ChangeNodeStates) isPlacementCommand_Kind() {}
 
 func (*PlacementCommand_PutJob) isPlacementCommand_Kind() {}
 
@@ -1046,22 +1062,85 @@ func (x *SetNodeState) GetLabels() map[string]string {
 	return nil
 }
 
-// NodeVerdict says whether it is safe to change the state of nodes. Admin.NodeState asks for a new one, and fails with its refusal.
-type NodeVerdict struct {
+// ChangeNodeStates gives several nodes a state at once, or none of them.
+type ChangeNodeStates struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Effects       []string               `protobuf:"bytes,1,rep,name=effects,proto3" json:"effects,omitempty"`                                   // sentences that say what would change
-	Refusal       string                 `protobuf:"bytes,2,opt,name=refusal,proto3" json:"refusal,omitempty"`                                   // why the change is not safe, and the way forward; empty: it may be made
-	Warnings      []string               `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`                                 // sentences about dangers that do not prevent it, or that the request accepts
-	Leaders       uint32                 `protobuf:"varint,4,opt,name=leaders,proto3" json:"leaders,omitempty"`                                  // for a drain: the ranges that the node still leads
-	SafeToStop    bool                   `protobuf:"varint,5,opt,name=safe_to_stop,json=safeToStop,proto3" json:"safe_to_stop,omitempty"`        // for a drain: the node is drained, and can be restarted now
-	NeedsRecovery bool                   `protobuf:"varint,6,opt,name=needs_recovery,json=needsRecovery,proto3" json:"needs_recovery,omitempty"` // for a removal: some of the nodes' ranges have no quorum
+	Nodes         []uint64               `protobuf:"varint,1,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	State         NodeState              `protobuf:"varint,2,opt,name=state,proto3,enum=pontoonpb.NodeState" json:"state,omitempty"`
+	Seen          map[uint64]NodeState   `protobuf:"bytes,3,rep,name=seen,proto3" json:"seen,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value,enum=pontoonpb.NodeState"` // the condition: these nodes still have these states
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
+func (x *ChangeNodeStates) Reset() {
+	*x = ChangeNodeStates{}
+	mi := &file_placement_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeNodeStates) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeNodeStates) ProtoMessage() {}
+
+func (x *ChangeNodeStates) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeNodeStates.ProtoReflect.Descriptor instead.
+func (*ChangeNodeStates) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ChangeNodeStates) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *ChangeNodeStates) GetState() NodeState {
+	if x != nil {
+		return x.State
+	}
+	return NodeState_NODE_UP
+}
+
+func (x *ChangeNodeStates) GetSeen() map[uint64]NodeState {
+	if x != nil {
+		return x.Seen
+	}
+	return nil
+}
+
+// NodeVerdict says whether it is safe to change the state of nodes. Admin.NodeState asks for a new one, and fails with its refusal
+// or returns it.
+type NodeVerdict struct {
+	state               protoimpl.MessageState `protogen:"open.v1"`
+	Effects             []string               `protobuf:"bytes,1,rep,name=effects,proto3" json:"effects,omitempty"`                                                     // sentences that say what would change
+	Refusal             string                 `protobuf:"bytes,2,opt,name=refusal,proto3" json:"refusal,omitempty"`                                                     // why the change is not safe, and the way forward; empty: it may be made
+	Warnings            []string               `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`                                                   // sentences about dangers that do not prevent it, or that the request accepts
+	Leaders             uint32                 `protobuf:"varint,4,opt,name=leaders,proto3" json:"leaders,omitempty"`                                                    // for a drain: the ranges that the node still leads
+	SafeToStop          bool                   `protobuf:"varint,5,opt,name=safe_to_stop,json=safeToStop,proto3" json:"safe_to_stop,omitempty"`                          // for a drain: the node is drained, and can be restarted now
+	NeedsRecovery       bool                   `protobuf:"varint,6,opt,name=needs_recovery,json=needsRecovery,proto3" json:"needs_recovery,omitempty"`                   // for a removal: some of the nodes' ranges have no quorum
+	CancelsDecommission bool                   `protobuf:"varint,7,opt,name=cancels_decommission,json=cancelsDecommission,proto3" json:"cancels_decommission,omitempty"` // for an undrain: the node is being decommissioned
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
 func (x *NodeVerdict) Reset() {
 	*x = NodeVerdict{}
-	mi := &file_placement_proto_msgTypes[10]
+	mi := &file_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1073,7 +1152,7 @@ func (x *NodeVerdict) String() string {
 func (*NodeVerdict) ProtoMessage() {}
 
 func (x *NodeVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[10]
+	mi := &file_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1086,7 +1165,7 @@ func (x *NodeVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeVerdict.ProtoReflect.Descriptor instead.
 func (*NodeVerdict) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{10}
+	return file_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *NodeVerdict) GetEffects() []string {
@@ -1131,6 +1210,13 @@ func (x *NodeVerdict) GetNeedsRecovery() bool {
 	return false
 }
 
+func (x *NodeVerdict) GetCancelsDecommission() bool {
+	if x != nil {
+		return x.CancelsDecommission
+	}
+	return false
+}
+
 // JobRecord is something that an operator asked for and that takes a while: placement goes on with it whoever leads it.
 type JobRecord struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1151,7 +1237,7 @@ type JobRecord struct {
 
 func (x *JobRecord) Reset() {
 	*x = JobRecord{}
-	mi := &file_placement_proto_msgTypes[11]
+	mi := &file_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1163,7 +1249,7 @@ func (x *JobRecord) String() string {
 func (*JobRecord) ProtoMessage() {}
 
 func (x *JobRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[11]
+	mi := &file_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1176,7 +1262,7 @@ func (x *JobRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobRecord.ProtoReflect.Descriptor instead.
 func (*JobRecord) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{11}
+	return file_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *JobRecord) GetId() uint64 {
@@ -1265,7 +1351,7 @@ type EndJob struct {
 
 func (x *EndJob) Reset() {
 	*x = EndJob{}
-	mi := &file_placement_proto_msgTypes[12]
+	mi := &file_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1277,7 +1363,7 @@ func (x *EndJob) String() string {
 func (*EndJob) ProtoMessage() {}
 
 func (x *EndJob) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[12]
+	mi := &file_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1290,7 +1376,7 @@ func (x *EndJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndJob.ProtoReflect.Descriptor instead.
 func (*EndJob) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{12}
+	return file_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *EndJob) GetId() uint64 {
@@ -1315,7 +1401,7 @@ type HoldRecord struct {
 
 func (x *HoldRecord) Reset() {
 	*x = HoldRecord{}
-	mi := &file_placement_proto_msgTypes[13]
+	mi := &file_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1327,7 +1413,7 @@ func (x *HoldRecord) String() string {
 func (*HoldRecord) ProtoMessage() {}
 
 func (x *HoldRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[13]
+	mi := &file_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1340,7 +1426,7 @@ func (x *HoldRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRecord.ProtoReflect.Descriptor instead.
 func (*HoldRecord) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{13}
+	return file_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *HoldRecord) GetId() uint64 {
@@ -1387,7 +1473,7 @@ type EndHold struct {
 
 func (x *EndHold) Reset() {
 	*x = EndHold{}
-	mi := &file_placement_proto_msgTypes[14]
+	mi := &file_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1485,7 @@ func (x *EndHold) String() string {
 func (*EndHold) ProtoMessage() {}
 
 func (x *EndHold) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[14]
+	mi := &file_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1498,7 @@ func (x *EndHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndHold.ProtoReflect.Descriptor instead.
 func (*EndHold) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{14}
+	return file_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *EndHold) GetId() uint64 {
@@ -1432,7 +1518,7 @@ type FinishUpgrade struct {
 
 func (x *FinishUpgrade) Reset() {
 	*x = FinishUpgrade{}
-	mi := &file_placement_proto_msgTypes[15]
+	mi := &file_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1444,7 +1530,7 @@ func (x *FinishUpgrade) String() string {
 func (*FinishUpgrade) ProtoMessage() {}
 
 func (x *FinishUpgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[15]
+	mi := &file_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1457,7 +1543,7 @@ func (x *FinishUpgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgrade.ProtoReflect.Descriptor instead.
 func (*FinishUpgrade) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{15}
+	return file_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FinishUpgrade) GetFeatures() []string {
@@ -1478,7 +1564,7 @@ type FeatureState struct {
 
 func (x *FeatureState) Reset() {
 	*x = FeatureState{}
-	mi := &file_placement_proto_msgTypes[16]
+	mi := &file_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1576,7 @@ func (x *FeatureState) String() string {
 func (*FeatureState) ProtoMessage() {}
 
 func (x *FeatureState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[16]
+	mi := &file_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1589,7 @@ func (x *FeatureState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeatureState.ProtoReflect.Descriptor instead.
 func (*FeatureState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{16}
+	return file_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *FeatureState) GetInForce() []string {
@@ -1536,7 +1622,7 @@ type SettingRecord struct {
 
 func (x *SettingRecord) Reset() {
 	*x = SettingRecord{}
-	mi := &file_placement_proto_msgTypes[17]
+	mi := &file_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1548,7 +1634,7 @@ func (x *SettingRecord) String() string {
 func (*SettingRecord) ProtoMessage() {}
 
 func (x *SettingRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[17]
+	mi := &file_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1561,7 +1647,7 @@ func (x *SettingRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingRecord.ProtoReflect.Descriptor instead.
 func (*SettingRecord) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{17}
+	return file_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SettingRecord) GetName() string {
@@ -1606,7 +1692,7 @@ type SequencerState struct {
 
 func (x *SequencerState) Reset() {
 	*x = SequencerState{}
-	mi := &file_placement_proto_msgTypes[18]
+	mi := &file_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1618,7 +1704,7 @@ func (x *SequencerState) String() string {
 func (*SequencerState) ProtoMessage() {}
 
 func (x *SequencerState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[18]
+	mi := &file_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1631,7 +1717,7 @@ func (x *SequencerState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerState.ProtoReflect.Descriptor instead.
 func (*SequencerState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{18}
+	return file_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SequencerState) GetEpoch() uint64 {
@@ -1685,7 +1771,7 @@ type BookCounters struct {
 
 func (x *BookCounters) Reset() {
 	*x = BookCounters{}
-	mi := &file_placement_proto_msgTypes[19]
+	mi := &file_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1697,7 +1783,7 @@ func (x *BookCounters) String() string {
 func (*BookCounters) ProtoMessage() {}
 
 func (x *BookCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[19]
+	mi := &file_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1710,7 +1796,7 @@ func (x *BookCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookCounters.ProtoReflect.Descriptor instead.
 func (*BookCounters) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{19}
+	return file_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BookCounters) GetFloor() int64 {
@@ -1787,7 +1873,7 @@ type ExchangeRequest struct {
 
 func (x *ExchangeRequest) Reset() {
 	*x = ExchangeRequest{}
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1799,7 +1885,7 @@ func (x *ExchangeRequest) String() string {
 func (*ExchangeRequest) ProtoMessage() {}
 
 func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1812,7 +1898,7 @@ func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeRequest.ProtoReflect.Descriptor instead.
 func (*ExchangeRequest) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{20}
+	return file_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExchangeRequest) GetNode() uint64 {
@@ -1924,7 +2010,7 @@ type ExchangeCondition struct {
 
 func (x *ExchangeCondition) Reset() {
 	*x = ExchangeCondition{}
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1936,7 +2022,7 @@ func (x *ExchangeCondition) String() string {
 func (*ExchangeCondition) ProtoMessage() {}
 
 func (x *ExchangeCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1949,7 +2035,7 @@ func (x *ExchangeCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeCondition.ProtoReflect.Descriptor instead.
 func (*ExchangeCondition) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{21}
+	return file_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ExchangeCondition) GetWanted() int64 {
@@ -1979,7 +2065,7 @@ type Registration struct {
 
 func (x *Registration) Reset() {
 	*x = Registration{}
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1991,7 +2077,7 @@ func (x *Registration) String() string {
 func (*Registration) ProtoMessage() {}
 
 func (x *Registration) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2004,7 +2090,7 @@ func (x *Registration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Registration.ProtoReflect.Descriptor instead.
 func (*Registration) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{22}
+	return file_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Registration) GetRangeId() uint64 {
@@ -2070,7 +2156,7 @@ type ExchangeAnswer struct {
 
 func (x *ExchangeAnswer) Reset() {
 	*x = ExchangeAnswer{}
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2168,7 @@ func (x *ExchangeAnswer) String() string {
 func (*ExchangeAnswer) ProtoMessage() {}
 
 func (x *ExchangeAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2181,7 @@ func (x *ExchangeAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeAnswer.ProtoReflect.Descriptor instead.
 func (*ExchangeAnswer) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{23}
+	return file_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ExchangeAnswer) GetRefusal() ExchangeAnswer_Refusal {
@@ -2249,7 +2335,7 @@ type SequencerActivity struct {
 
 func (x *SequencerActivity) Reset() {
 	*x = SequencerActivity{}
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2261,7 +2347,7 @@ func (x *SequencerActivity) String() string {
 func (*SequencerActivity) ProtoMessage() {}
 
 func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2274,7 +2360,7 @@ func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerActivity.ProtoReflect.Descriptor instead.
 func (*SequencerActivity) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24}
+	return file_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SequencerActivity) GetBarrier() int64 {
@@ -2304,7 +2390,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2316,7 +2402,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2329,7 +2415,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{25}
+	return file_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Standing) GetRangeId() uint64 {
@@ -2378,14 +2464,16 @@ type PlacementCall struct {
 	//	*PlacementCall_CompactTenant
 	//	*PlacementCall_Overview
 	//	*PlacementCall_Ranges
-	Kind          isPlacementCall_Kind `protobuf_oneof:"kind"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Kind isPlacementCall_Kind `protobuf_oneof:"kind"`
+	// Replaces set_node_state. It is beside that field, because a leader of 0.9.0 would copy unknown fields into the log.
+	ChangeNodeStates *ChangeNodeStates `protobuf:"bytes,45,opt,name=change_node_states,json=changeNodeStates,proto3" json:"change_node_states,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PlacementCall) Reset() {
 	*x = PlacementCall{}
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2397,7 +2485,7 @@ func (x *PlacementCall) String() string {
 func (*PlacementCall) ProtoMessage() {}
 
 func (x *PlacementCall) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2410,7 +2498,7 @@ func (x *PlacementCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementCall.ProtoReflect.Descriptor instead.
 func (*PlacementCall) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{26}
+	return file_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PlacementCall) GetKind() isPlacementCall_Kind {
@@ -2600,6 +2688,13 @@ func (x *PlacementCall) GetRanges() []byte {
 	return nil
 }
 
+func (x *PlacementCall) GetChangeNodeStates() *ChangeNodeStates {
+	if x != nil {
+		return x.ChangeNodeStates
+	}
+	return nil
+}
+
 type isPlacementCall_Kind interface {
 	isPlacementCall_Kind()
 }
@@ -2762,7 +2857,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2774,7 +2869,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2787,7 +2882,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{27}
+	return file_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *NodeReport) GetNode() uint64 {
@@ -2998,7 +3093,7 @@ type WriteSample struct {
 
 func (x *WriteSample) Reset() {
 	*x = WriteSample{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3010,7 +3105,7 @@ func (x *WriteSample) String() string {
 func (*WriteSample) ProtoMessage() {}
 
 func (x *WriteSample) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3023,7 +3118,7 @@ func (x *WriteSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteSample.ProtoReflect.Descriptor instead.
 func (*WriteSample) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WriteSample) GetFirst() []byte {
@@ -3064,7 +3159,7 @@ type NodeProblem struct {
 
 func (x *NodeProblem) Reset() {
 	*x = NodeProblem{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3076,7 +3171,7 @@ func (x *NodeProblem) String() string {
 func (*NodeProblem) ProtoMessage() {}
 
 func (x *NodeProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3089,7 +3184,7 @@ func (x *NodeProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeProblem.ProtoReflect.Descriptor instead.
 func (*NodeProblem) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NodeProblem) GetKind() string {
@@ -3161,7 +3256,7 @@ type DiskReport struct {
 
 func (x *DiskReport) Reset() {
 	*x = DiskReport{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3173,7 +3268,7 @@ func (x *DiskReport) String() string {
 func (*DiskReport) ProtoMessage() {}
 
 func (x *DiskReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3186,7 +3281,7 @@ func (x *DiskReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskReport.ProtoReflect.Descriptor instead.
 func (*DiskReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DiskReport) GetReadUs() int64 {
@@ -3231,7 +3326,7 @@ type FailedReplica struct {
 
 func (x *FailedReplica) Reset() {
 	*x = FailedReplica{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3243,7 +3338,7 @@ func (x *FailedReplica) String() string {
 func (*FailedReplica) ProtoMessage() {}
 
 func (x *FailedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3256,7 +3351,7 @@ func (x *FailedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedReplica.ProtoReflect.Descriptor instead.
 func (*FailedReplica) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FailedReplica) GetRangeId() uint64 {
@@ -3308,7 +3403,7 @@ type LinkReport struct {
 
 func (x *LinkReport) Reset() {
 	*x = LinkReport{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3320,7 +3415,7 @@ func (x *LinkReport) String() string {
 func (*LinkReport) ProtoMessage() {}
 
 func (x *LinkReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3333,7 +3428,7 @@ func (x *LinkReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
 func (*LinkReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LinkReport) GetNode() uint64 {
@@ -3389,7 +3484,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3401,7 +3496,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3414,7 +3509,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -3494,7 +3589,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +3601,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +3614,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -3575,7 +3670,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3587,7 +3682,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3600,7 +3695,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -3673,7 +3768,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3685,7 +3780,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3698,7 +3793,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -3763,7 +3858,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3775,7 +3870,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3788,7 +3883,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -3939,7 +4034,7 @@ type RangeReport struct {
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3951,7 +4046,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3964,7 +4059,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{38}
+	return file_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -4125,7 +4220,7 @@ type Cut struct {
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4137,7 +4232,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4150,7 +4245,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{39}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Cut) GetKey() []byte {
@@ -4178,7 +4273,7 @@ type Division struct {
 
 func (x *Division) Reset() {
 	*x = Division{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4190,7 +4285,7 @@ func (x *Division) String() string {
 func (*Division) ProtoMessage() {}
 
 func (x *Division) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4203,7 +4298,7 @@ func (x *Division) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Division.ProtoReflect.Descriptor instead.
 func (*Division) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Division) GetKeys() [][]byte {
@@ -4243,7 +4338,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4255,7 +4350,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4268,7 +4363,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{41}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -4380,7 +4475,7 @@ type RuleQuery struct {
 
 func (x *RuleQuery) Reset() {
 	*x = RuleQuery{}
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4392,7 +4487,7 @@ func (x *RuleQuery) String() string {
 func (*RuleQuery) ProtoMessage() {}
 
 func (x *RuleQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4405,7 +4500,7 @@ func (x *RuleQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleQuery.ProtoReflect.Descriptor instead.
 func (*RuleQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{42}
+	return file_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RuleQuery) GetSuppose() []*SettingRecord {
@@ -4426,7 +4521,7 @@ type RuleReport struct {
 
 func (x *RuleReport) Reset() {
 	*x = RuleReport{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4438,7 +4533,7 @@ func (x *RuleReport) String() string {
 func (*RuleReport) ProtoMessage() {}
 
 func (x *RuleReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4451,7 +4546,7 @@ func (x *RuleReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleReport.ProtoReflect.Descriptor instead.
 func (*RuleReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RuleReport) GetRules() []*RuleStatus {
@@ -4499,7 +4594,7 @@ type RuleStatus struct {
 
 func (x *RuleStatus) Reset() {
 	*x = RuleStatus{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4511,7 +4606,7 @@ func (x *RuleStatus) String() string {
 func (*RuleStatus) ProtoMessage() {}
 
 func (x *RuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4524,7 +4619,7 @@ func (x *RuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleStatus.ProtoReflect.Descriptor instead.
 func (*RuleStatus) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RuleStatus) GetPrefix() string {
@@ -4667,7 +4762,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4679,7 +4774,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4692,7 +4787,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PlanReply) GetRules() *RuleReport {
@@ -4897,7 +4992,7 @@ type RangeLimit struct {
 
 func (x *RangeLimit) Reset() {
 	*x = RangeLimit{}
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4909,7 +5004,7 @@ func (x *RangeLimit) String() string {
 func (*RangeLimit) ProtoMessage() {}
 
 func (x *RangeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4922,7 +5017,7 @@ func (x *RangeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLimit.ProtoReflect.Descriptor instead.
 func (*RangeLimit) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{46}
+	return file_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RangeLimit) GetBytes() uint64 {
@@ -4969,7 +5064,7 @@ type BalanceHistory struct {
 
 func (x *BalanceHistory) Reset() {
 	*x = BalanceHistory{}
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4981,7 +5076,7 @@ func (x *BalanceHistory) String() string {
 func (*BalanceHistory) ProtoMessage() {}
 
 func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4994,7 +5089,7 @@ func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceHistory.ProtoReflect.Descriptor instead.
 func (*BalanceHistory) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{47}
+	return file_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *BalanceHistory) GetState() string {
@@ -5052,7 +5147,7 @@ type CauseTotals struct {
 
 func (x *CauseTotals) Reset() {
 	*x = CauseTotals{}
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5064,7 +5159,7 @@ func (x *CauseTotals) String() string {
 func (*CauseTotals) ProtoMessage() {}
 
 func (x *CauseTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5077,7 +5172,7 @@ func (x *CauseTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CauseTotals.ProtoReflect.Descriptor instead.
 func (*CauseTotals) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{48}
+	return file_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CauseTotals) GetCause() string {
@@ -5119,7 +5214,7 @@ type StepTotals struct {
 
 func (x *StepTotals) Reset() {
 	*x = StepTotals{}
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5131,7 +5226,7 @@ func (x *StepTotals) String() string {
 func (*StepTotals) ProtoMessage() {}
 
 func (x *StepTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5144,7 +5239,7 @@ func (x *StepTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepTotals.ProtoReflect.Descriptor instead.
 func (*StepTotals) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{49}
+	return file_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *StepTotals) GetSteps() uint64 {
@@ -5187,7 +5282,7 @@ type PastChange struct {
 
 func (x *PastChange) Reset() {
 	*x = PastChange{}
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5199,7 +5294,7 @@ func (x *PastChange) String() string {
 func (*PastChange) ProtoMessage() {}
 
 func (x *PastChange) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5212,7 +5307,7 @@ func (x *PastChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastChange.ProtoReflect.Descriptor instead.
 func (*PastChange) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{50}
+	return file_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PastChange) GetTimeUnixMs() int64 {
@@ -5297,7 +5392,7 @@ type Repairs struct {
 
 func (x *Repairs) Reset() {
 	*x = Repairs{}
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5309,7 +5404,7 @@ func (x *Repairs) String() string {
 func (*Repairs) ProtoMessage() {}
 
 func (x *Repairs) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5322,7 +5417,7 @@ func (x *Repairs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repairs.ProtoReflect.Descriptor instead.
 func (*Repairs) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{51}
+	return file_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Repairs) GetActive() uint32 {
@@ -5359,7 +5454,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5371,7 +5466,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5384,7 +5479,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{52}
+	return file_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -5428,7 +5523,7 @@ type RuleTolerance struct {
 
 func (x *RuleTolerance) Reset() {
 	*x = RuleTolerance{}
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5440,7 +5535,7 @@ func (x *RuleTolerance) String() string {
 func (*RuleTolerance) ProtoMessage() {}
 
 func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5453,7 +5548,7 @@ func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleTolerance.ProtoReflect.Descriptor instead.
 func (*RuleTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{53}
+	return file_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RuleTolerance) GetPrefix() string {
@@ -5496,7 +5591,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[54]
+	mi := &file_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5508,7 +5603,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[54]
+	mi := &file_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5521,7 +5616,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{54}
+	return file_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -5567,7 +5662,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[55]
+	mi := &file_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5579,7 +5674,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[55]
+	mi := &file_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5592,7 +5687,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{55}
+	return file_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -5699,7 +5794,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[56]
+	mi := &file_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5711,7 +5806,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[56]
+	mi := &file_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5724,7 +5819,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{56}
+	return file_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -5832,7 +5927,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[57]
+	mi := &file_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5844,7 +5939,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[57]
+	mi := &file_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5857,7 +5952,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{57}
+	return file_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -5972,7 +6067,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[58]
+	mi := &file_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5984,7 +6079,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[58]
+	mi := &file_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5997,7 +6092,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{58}
+	return file_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -6146,7 +6241,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[59]
+	mi := &file_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6158,7 +6253,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[59]
+	mi := &file_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6171,7 +6266,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{59}
+	return file_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -6203,40 +6298,41 @@ func (x *ReplicaListing) GetVoters() []uint64 {
 }
 
 type PlacementReply struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	FirstRange       uint64                 `protobuf:"varint,1,opt,name=first_range,json=firstRange,proto3" json:"first_range,omitempty"` // of allocate_ranges
-	Nodes            []*NodeRecord          `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Ranges           []*Descriptor          `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
-	Settings         []*SettingRecord       `protobuf:"bytes,4,rep,name=settings,proto3" json:"settings,omitempty"`
-	Floor            int64                  `protobuf:"varint,5,opt,name=floor,proto3" json:"floor,omitempty"`
-	Wanted           []uint64               `protobuf:"varint,6,rep,packed,name=wanted,proto3" json:"wanted,omitempty"` // of a report: ranges whose descriptors the directory does not have as they are now
-	Whole            bool                   `protobuf:"varint,7,opt,name=whole,proto3" json:"whole,omitempty"`          // of a report: the next one is to hold everything
-	Plan             *PlanReply             `protobuf:"bytes,8,opt,name=plan,proto3" json:"plan,omitempty"`
-	Jobs             []*JobRecord           `protobuf:"bytes,9,rep,name=jobs,proto3" json:"jobs,omitempty"`
-	Job              uint64                 `protobuf:"varint,10,opt,name=job,proto3" json:"job,omitempty"`                                 // the id of the one that was put
-	SplitBytes       uint64                 `protobuf:"varint,11,opt,name=split_bytes,json=splitBytes,proto3" json:"split_bytes,omitempty"` // of a report: from which size and load on leaders are to say where their ranges can be cut
-	SplitLoad        float64                `protobuf:"fixed64,12,opt,name=split_load,json=splitLoad,proto3" json:"split_load,omitempty"`
-	Full             []uint64               `protobuf:"varint,14,rep,packed,name=full,proto3" json:"full,omitempty"`    // of a report: nodes that have no room for more data
-	Next             uint64                 `protobuf:"varint,15,opt,name=next,proto3" json:"next,omitempty"`           // of a query for ranges from an id on: the id to go on from; 0: that is all
-	Listening        bool                   `protobuf:"varint,16,opt,name=listening,proto3" json:"listening,omitempty"` // of a report: the leader is new, and has not heard of all full nodes yet
-	Held             int64                  `protobuf:"varint,17,opt,name=held,proto3" json:"held,omitempty"`           // what a hold keeps
-	Auth             *AuthDelta             `protobuf:"bytes,18,opt,name=auth,proto3" json:"auth,omitempty"`
-	AuthVersion      uint64                 `protobuf:"varint,19,opt,name=auth_version,json=authVersion,proto3" json:"auth_version,omitempty"`   // of a change of users and roles: the fence that must be in force before it is answered
-	AuthState        uint64                 `protobuf:"varint,24,opt,name=auth_state,json=authState,proto3" json:"auth_state,omitempty"`         // the version of users and roles after the change
-	AuthError        *Error                 `protobuf:"bytes,22,opt,name=auth_error,json=authError,proto3" json:"auth_error,omitempty"`          // why it was refused: that is an answer, too
-	AuthResponse     []byte                 `protobuf:"bytes,20,opt,name=auth_response,json=authResponse,proto3" json:"auth_response,omitempty"` // and etcd's response, without its header
-	AuthChanges      []*AuthChange          `protobuf:"bytes,21,rep,name=auth_changes,json=authChanges,proto3" json:"auth_changes,omitempty"`
-	Quotas           []*QuotaState          `protobuf:"bytes,23,rep,name=quotas,proto3" json:"quotas,omitempty"`                                                                             // of a report
-	Unreachable      []uint64               `protobuf:"varint,50,rep,packed,name=unreachable,proto3" json:"unreachable,omitempty"`                                                           // of a report: live nodes that lead ranges and that the reporter cannot reach
-	Evicted          []uint64               `protobuf:"varint,51,rep,packed,name=evicted,proto3" json:"evicted,omitempty"`                                                                   // of a report: nodes that are unfit to lead, and no longer do
-	ProbeDisk        bool                   `protobuf:"varint,52,opt,name=probe_disk,json=probeDisk,proto3" json:"probe_disk,omitempty"`                                                     // of a report: the node should measure its disk even without requests
-	Features         []string               `protobuf:"bytes,60,rep,name=features,proto3" json:"features,omitempty"`                                                                         // of a report: those in force
-	MembersIndex     uint64                 `protobuf:"varint,61,opt,name=members_index,json=membersIndex,proto3" json:"members_index,omitempty"`                                            // of a query for nodes: see placement.Membership
-	SpansDone        uint32                 `protobuf:"varint,70,opt,name=spans_done,json=spansDone,proto3" json:"spans_done,omitempty"`                                                     // of a query for spans: how many are answered completely
-	ResumeKey        []byte                 `protobuf:"bytes,71,opt,name=resume_key,json=resumeKey,proto3" json:"resume_key,omitempty"`                                                      // and where to go on in the next one
-	Listing          *ReplicaListing        `protobuf:"bytes,80,opt,name=listing,proto3" json:"listing,omitempty"`                                                                           // of a query for replicas_on
-	Divide           map[uint64]uint32      `protobuf:"bytes,90,rep,name=divide,proto3" json:"divide,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // of a report: ranges to sample, and the number of pieces for each
-	SplitLoadDefault bool                   `protobuf:"varint,91,opt,name=split_load_default,json=splitLoadDefault,proto3" json:"split_load_default,omitempty"`                              // of a report: no operator has set split_load
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	FirstRange        uint64                 `protobuf:"varint,1,opt,name=first_range,json=firstRange,proto3" json:"first_range,omitempty"` // of allocate_ranges
+	Nodes             []*NodeRecord          `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Ranges            []*Descriptor          `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	Settings          []*SettingRecord       `protobuf:"bytes,4,rep,name=settings,proto3" json:"settings,omitempty"`
+	Floor             int64                  `protobuf:"varint,5,opt,name=floor,proto3" json:"floor,omitempty"`
+	Wanted            []uint64               `protobuf:"varint,6,rep,packed,name=wanted,proto3" json:"wanted,omitempty"` // of a report: ranges whose descriptors the directory does not have as they are now
+	Whole             bool                   `protobuf:"varint,7,opt,name=whole,proto3" json:"whole,omitempty"`          // of a report: the next one is to hold everything
+	Plan              *PlanReply             `protobuf:"bytes,8,opt,name=plan,proto3" json:"plan,omitempty"`
+	Jobs              []*JobRecord           `protobuf:"bytes,9,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	Job               uint64                 `protobuf:"varint,10,opt,name=job,proto3" json:"job,omitempty"`                                                        // the id of the one that was put
+	ChangedNodeStates bool                   `protobuf:"varint,45,opt,name=changed_node_states,json=changedNodeStates,proto3" json:"changed_node_states,omitempty"` // the leader has understood change_node_states
+	SplitBytes        uint64                 `protobuf:"varint,11,opt,name=split_bytes,json=splitBytes,proto3" json:"split_bytes,omitempty"`                        // of a report: from which size and load on leaders are to say where their ranges can be cut
+	SplitLoad         float64                `protobuf:"fixed64,12,opt,name=split_load,json=splitLoad,proto3" json:"split_load,omitempty"`
+	Full              []uint64               `protobuf:"varint,14,rep,packed,name=full,proto3" json:"full,omitempty"`    // of a report: nodes that have no room for more data
+	Next              uint64                 `protobuf:"varint,15,opt,name=next,proto3" json:"next,omitempty"`           // of a query for ranges from an id on: the id to go on from; 0: that is all
+	Listening         bool                   `protobuf:"varint,16,opt,name=listening,proto3" json:"listening,omitempty"` // of a report: the leader is new, and has not heard of all full nodes yet
+	Held              int64                  `protobuf:"varint,17,opt,name=held,proto3" json:"held,omitempty"`           // what a hold keeps
+	Auth              *AuthDelta             `protobuf:"bytes,18,opt,name=auth,proto3" json:"auth,omitempty"`
+	AuthVersion       uint64                 `protobuf:"varint,19,opt,name=auth_version,json=authVersion,proto3" json:"auth_version,omitempty"`   // of a change of users and roles: the fence that must be in force before it is answered
+	AuthState         uint64                 `protobuf:"varint,24,opt,name=auth_state,json=authState,proto3" json:"auth_state,omitempty"`         // the version of users and roles after the change
+	AuthError         *Error                 `protobuf:"bytes,22,opt,name=auth_error,json=authError,proto3" json:"auth_error,omitempty"`          // why it was refused: that is an answer, too
+	AuthResponse      []byte                 `protobuf:"bytes,20,opt,name=auth_response,json=authResponse,proto3" json:"auth_response,omitempty"` // and etcd's response, without its header
+	AuthChanges       []*AuthChange          `protobuf:"bytes,21,rep,name=auth_changes,json=authChanges,proto3" json:"auth_changes,omitempty"`
+	Quotas            []*QuotaState          `protobuf:"bytes,23,rep,name=quotas,proto3" json:"quotas,omitempty"`                                                                             // of a report
+	Unreachable       []uint64               `protobuf:"varint,50,rep,packed,name=unreachable,proto3" json:"unreachable,omitempty"`                                                           // of a report: live nodes that lead ranges and that the reporter cannot reach
+	Evicted           []uint64               `protobuf:"varint,51,rep,packed,name=evicted,proto3" json:"evicted,omitempty"`                                                                   // of a report: nodes that are unfit to lead, and no longer do
+	ProbeDisk         bool                   `protobuf:"varint,52,opt,name=probe_disk,json=probeDisk,proto3" json:"probe_disk,omitempty"`                                                     // of a report: the node should measure its disk even without requests
+	Features          []string               `protobuf:"bytes,60,rep,name=features,proto3" json:"features,omitempty"`                                                                         // of a report: those in force
+	MembersIndex      uint64                 `protobuf:"varint,61,opt,name=members_index,json=membersIndex,proto3" json:"members_index,omitempty"`                                            // of a query for nodes: see placement.Membership
+	SpansDone         uint32                 `protobuf:"varint,70,opt,name=spans_done,json=spansDone,proto3" json:"spans_done,omitempty"`                                                     // of a query for spans: how many are answered completely
+	ResumeKey         []byte                 `protobuf:"bytes,71,opt,name=resume_key,json=resumeKey,proto3" json:"resume_key,omitempty"`                                                      // and where to go on in the next one
+	Listing           *ReplicaListing        `protobuf:"bytes,80,opt,name=listing,proto3" json:"listing,omitempty"`                                                                           // of a query for replicas_on
+	Divide            map[uint64]uint32      `protobuf:"bytes,90,rep,name=divide,proto3" json:"divide,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // of a report: ranges to sample, and the number of pieces for each
+	SplitLoadDefault  bool                   `protobuf:"varint,91,opt,name=split_load_default,json=splitLoadDefault,proto3" json:"split_load_default,omitempty"`                              // of a report: no operator has set split_load
 	// Of a report: identifies all quotas and their limits. If the report had the same digest, quotas has no limits and omits
 	// idle quotas.
 	QuotaDigest     uint64        `protobuf:"fixed64,92,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`
@@ -6252,7 +6348,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[60]
+	mi := &file_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6264,7 +6360,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[60]
+	mi := &file_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6277,7 +6373,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{60}
+	return file_placement_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -6348,6 +6444,13 @@ func (x *PlacementReply) GetJob() uint64 {
 		return x.Job
 	}
 	return 0
+}
+
+func (x *PlacementReply) GetChangedNodeStates() bool {
+	if x != nil {
+		return x.ChangedNodeStates
+	}
+	return false
 }
 
 func (x *PlacementReply) GetSplitBytes() uint64 {
@@ -6574,7 +6677,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[61]
+	mi := &file_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6586,7 +6689,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[61]
+	mi := &file_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6599,7 +6702,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{61}
+	return file_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -6641,7 +6744,7 @@ var File_placement_proto protoreflect.FileDescriptor
 
 const file_placement_proto_rawDesc = "" +
 	"\n" +
-	"\x0fplacement.proto\x12\tpontoonpb\x1a\vusers.proto\x1a\x0ftransport.proto\x1a\ttxn.proto\"\x90\b\n" +
+	"\x0fplacement.proto\x12\tpontoonpb\x1a\vusers.proto\x1a\x0ftransport.proto\x1a\ttxn.proto\"\xdd\b\n" +
 	"\x10PlacementCommand\x121\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.pontoonpb.SequencerLeaseH\x00R\x05lease\x123\n" +
 	"\aceiling\x18\x02 \x01(\v2\x17.pontoonpb.RaiseCeilingH\x00R\aceiling\x127\n" +
@@ -6654,7 +6757,8 @@ const file_placement_proto_rawDesc = "" +
 	"putSetting\x122\n" +
 	"\badd_node\x18\t \x01(\v2\x15.pontoonpb.NodeRecordH\x00R\aaddNode\x12?\n" +
 	"\x0eset_node_state\x18\n" +
-	" \x01(\v2\x17.pontoonpb.SetNodeStateH\x00R\fsetNodeState\x12/\n" +
+	" \x01(\v2\x17.pontoonpb.SetNodeStateH\x00R\fsetNodeState\x12K\n" +
+	"\x12change_node_states\x18- \x01(\v2\x1b.pontoonpb.ChangeNodeStatesH\x00R\x10changeNodeStates\x12/\n" +
 	"\aput_job\x18\v \x01(\v2\x14.pontoonpb.JobRecordH\x00R\x06putJob\x12,\n" +
 	"\aend_job\x18\f \x01(\v2\x11.pontoonpb.EndJobH\x00R\x06endJob\x122\n" +
 	"\bput_hold\x18\r \x01(\v2\x15.pontoonpb.HoldRecordH\x00R\aputHold\x12/\n" +
@@ -6714,7 +6818,14 @@ const file_placement_proto_rawDesc = "" +
 	"\x06labels\x18\x05 \x03(\v2#.pontoonpb.SetNodeState.LabelsEntryR\x06labels\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc0\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xde\x01\n" +
+	"\x10ChangeNodeStates\x12\x14\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\x12*\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x14.pontoonpb.NodeStateR\x05state\x129\n" +
+	"\x04seen\x18\x03 \x03(\v2%.pontoonpb.ChangeNodeStates.SeenEntryR\x04seen\x1aM\n" +
+	"\tSeenEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12*\n" +
+	"\x05value\x18\x02 \x01(\x0e2\x14.pontoonpb.NodeStateR\x05value:\x028\x01\"\xf3\x01\n" +
 	"\vNodeVerdict\x12\x18\n" +
 	"\aeffects\x18\x01 \x03(\tR\aeffects\x12\x18\n" +
 	"\arefusal\x18\x02 \x01(\tR\arefusal\x12\x1a\n" +
@@ -6722,7 +6833,8 @@ const file_placement_proto_rawDesc = "" +
 	"\aleaders\x18\x04 \x01(\rR\aleaders\x12 \n" +
 	"\fsafe_to_stop\x18\x05 \x01(\bR\n" +
 	"safeToStop\x12%\n" +
-	"\x0eneeds_recovery\x18\x06 \x01(\bR\rneedsRecovery\"\x88\x02\n" +
+	"\x0eneeds_recovery\x18\x06 \x01(\bR\rneedsRecovery\x121\n" +
+	"\x14cancels_decommission\x18\a \x01(\bR\x13cancelsDecommission\"\x88\x02\n" +
 	"\tJobRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x19\n" +
@@ -6842,7 +6954,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x03 \x01(\x04R\n" +
-	"generation\"\xaa\b\n" +
+	"generation\"\xf5\b\n" +
 	"\rPlacementCall\x125\n" +
 	"\acompact\x18\x01 \x01(\v2\x19.pontoonpb.CompactCommandH\x00R\acompact\x12<\n" +
 	"\rregister_node\x18\x02 \x01(\v2\x15.pontoonpb.NodeRecordH\x00R\fregisterNode\x12D\n" +
@@ -6865,7 +6977,8 @@ const file_placement_proto_rawDesc = "" +
 	"\x06decide\x18\x11 \x01(\v2\x15.pontoonpb.DecideCallH\x00R\x06decide\x12?\n" +
 	"\x0ecompact_tenant\x18\x1e \x01(\v2\x16.pontoonpb.TenantFloorH\x00R\rcompactTenant\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
-	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
+	"\x06ranges\x18\x15 \x01(\fH\x00R\x06ranges\x12I\n" +
+	"\x12change_node_states\x18- \x01(\v2\x1b.pontoonpb.ChangeNodeStatesR\x10changeNodeStatesB\x06\n" +
 	"\x04kind\"\xf5\a\n" +
 	"\n" +
 	"NodeReport\x12\x12\n" +
@@ -7231,7 +7344,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
 	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +
 	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\x12\x16\n" +
-	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xfc\v\n" +
+	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xac\f\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -7244,7 +7357,8 @@ const file_placement_proto_rawDesc = "" +
 	"\x04plan\x18\b \x01(\v2\x14.pontoonpb.PlanReplyR\x04plan\x12(\n" +
 	"\x04jobs\x18\t \x03(\v2\x14.pontoonpb.JobRecordR\x04jobs\x12\x10\n" +
 	"\x03job\x18\n" +
-	" \x01(\x04R\x03job\x12\x1f\n" +
+	" \x01(\x04R\x03job\x12.\n" +
+	"\x13changed_node_states\x18- \x01(\bR\x11changedNodeStates\x12\x1f\n" +
 	"\vsplit_bytes\x18\v \x01(\x04R\n" +
 	"splitBytes\x12\x1d\n" +
 	"\n" +
@@ -7313,7 +7427,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -7327,74 +7441,76 @@ var file_placement_proto_goTypes = []any{
 	(*AllocateRanges)(nil),      // 9: pontoonpb.AllocateRanges
 	(*NodeRecord)(nil),          // 10: pontoonpb.NodeRecord
 	(*SetNodeState)(nil),        // 11: pontoonpb.SetNodeState
-	(*NodeVerdict)(nil),         // 12: pontoonpb.NodeVerdict
-	(*JobRecord)(nil),           // 13: pontoonpb.JobRecord
-	(*EndJob)(nil),              // 14: pontoonpb.EndJob
-	(*HoldRecord)(nil),          // 15: pontoonpb.HoldRecord
-	(*EndHold)(nil),             // 16: pontoonpb.EndHold
-	(*FinishUpgrade)(nil),       // 17: pontoonpb.FinishUpgrade
-	(*FeatureState)(nil),        // 18: pontoonpb.FeatureState
-	(*SettingRecord)(nil),       // 19: pontoonpb.SettingRecord
-	(*SequencerState)(nil),      // 20: pontoonpb.SequencerState
-	(*BookCounters)(nil),        // 21: pontoonpb.BookCounters
-	(*ExchangeRequest)(nil),     // 22: pontoonpb.ExchangeRequest
-	(*ExchangeCondition)(nil),   // 23: pontoonpb.ExchangeCondition
-	(*Registration)(nil),        // 24: pontoonpb.Registration
-	(*ExchangeAnswer)(nil),      // 25: pontoonpb.ExchangeAnswer
-	(*SequencerActivity)(nil),   // 26: pontoonpb.SequencerActivity
-	(*Standing)(nil),            // 27: pontoonpb.Standing
-	(*PlacementCall)(nil),       // 28: pontoonpb.PlacementCall
-	(*NodeReport)(nil),          // 29: pontoonpb.NodeReport
-	(*WriteSample)(nil),         // 30: pontoonpb.WriteSample
-	(*NodeProblem)(nil),         // 31: pontoonpb.NodeProblem
-	(*DiskReport)(nil),          // 32: pontoonpb.DiskReport
-	(*FailedReplica)(nil),       // 33: pontoonpb.FailedReplica
-	(*LinkReport)(nil),          // 34: pontoonpb.LinkReport
-	(*Rates)(nil),               // 35: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 36: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 37: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 38: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 39: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 40: pontoonpb.RangeReport
-	(*Cut)(nil),                 // 41: pontoonpb.Cut
-	(*Division)(nil),            // 42: pontoonpb.Division
-	(*PlanQuery)(nil),           // 43: pontoonpb.PlanQuery
-	(*RuleQuery)(nil),           // 44: pontoonpb.RuleQuery
-	(*RuleReport)(nil),          // 45: pontoonpb.RuleReport
-	(*RuleStatus)(nil),          // 46: pontoonpb.RuleStatus
-	(*PlanReply)(nil),           // 47: pontoonpb.PlanReply
-	(*RangeLimit)(nil),          // 48: pontoonpb.RangeLimit
-	(*BalanceHistory)(nil),      // 49: pontoonpb.BalanceHistory
-	(*CauseTotals)(nil),         // 50: pontoonpb.CauseTotals
-	(*StepTotals)(nil),          // 51: pontoonpb.StepTotals
-	(*PastChange)(nil),          // 52: pontoonpb.PastChange
-	(*Repairs)(nil),             // 53: pontoonpb.Repairs
-	(*FaultTolerance)(nil),      // 54: pontoonpb.FaultTolerance
-	(*RuleTolerance)(nil),       // 55: pontoonpb.RuleTolerance
-	(*DomainTolerance)(nil),     // 56: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 57: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 58: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 59: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 60: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 61: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 62: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 63: pontoonpb.GossipNotice
-	nil,                         // 64: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 65: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 66: pontoonpb.SequencerActivity.LastEntry
-	nil,                         // 67: pontoonpb.PlacementReply.DivideEntry
-	(*Descriptor)(nil),          // 68: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 69: pontoonpb.AuthCommand
-	(*DecisionCommand)(nil),     // 70: pontoonpb.DecisionCommand
-	(*AuthTenant)(nil),          // 71: pontoonpb.AuthTenant
-	(*LockHolder)(nil),          // 72: pontoonpb.LockHolder
-	(*SequencerAuthority)(nil),  // 73: pontoonpb.SequencerAuthority
-	(*DecideCall)(nil),          // 74: pontoonpb.DecideCall
-	(*KeySpan)(nil),             // 75: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 76: pontoonpb.AuthDelta
-	(*Error)(nil),               // 77: pontoonpb.Error
-	(*AuthChange)(nil),          // 78: pontoonpb.AuthChange
-	(*DecideReply)(nil),         // 79: pontoonpb.DecideReply
+	(*ChangeNodeStates)(nil),    // 12: pontoonpb.ChangeNodeStates
+	(*NodeVerdict)(nil),         // 13: pontoonpb.NodeVerdict
+	(*JobRecord)(nil),           // 14: pontoonpb.JobRecord
+	(*EndJob)(nil),              // 15: pontoonpb.EndJob
+	(*HoldRecord)(nil),          // 16: pontoonpb.HoldRecord
+	(*EndHold)(nil),             // 17: pontoonpb.EndHold
+	(*FinishUpgrade)(nil),       // 18: pontoonpb.FinishUpgrade
+	(*FeatureState)(nil),        // 19: pontoonpb.FeatureState
+	(*SettingRecord)(nil),       // 20: pontoonpb.SettingRecord
+	(*SequencerState)(nil),      // 21: pontoonpb.SequencerState
+	(*BookCounters)(nil),        // 22: pontoonpb.BookCounters
+	(*ExchangeRequest)(nil),     // 23: pontoonpb.ExchangeRequest
+	(*ExchangeCondition)(nil),   // 24: pontoonpb.ExchangeCondition
+	(*Registration)(nil),        // 25: pontoonpb.Registration
+	(*ExchangeAnswer)(nil),      // 26: pontoonpb.ExchangeAnswer
+	(*SequencerActivity)(nil),   // 27: pontoonpb.SequencerActivity
+	(*Standing)(nil),            // 28: pontoonpb.Standing
+	(*PlacementCall)(nil),       // 29: pontoonpb.PlacementCall
+	(*NodeReport)(nil),          // 30: pontoonpb.NodeReport
+	(*WriteSample)(nil),         // 31: pontoonpb.WriteSample
+	(*NodeProblem)(nil),         // 32: pontoonpb.NodeProblem
+	(*DiskReport)(nil),          // 33: pontoonpb.DiskReport
+	(*FailedReplica)(nil),       // 34: pontoonpb.FailedReplica
+	(*LinkReport)(nil),          // 35: pontoonpb.LinkReport
+	(*Rates)(nil),               // 36: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 37: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 38: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 39: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 40: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 41: pontoonpb.RangeReport
+	(*Cut)(nil),                 // 42: pontoonpb.Cut
+	(*Division)(nil),            // 43: pontoonpb.Division
+	(*PlanQuery)(nil),           // 44: pontoonpb.PlanQuery
+	(*RuleQuery)(nil),           // 45: pontoonpb.RuleQuery
+	(*RuleReport)(nil),          // 46: pontoonpb.RuleReport
+	(*RuleStatus)(nil),          // 47: pontoonpb.RuleStatus
+	(*PlanReply)(nil),           // 48: pontoonpb.PlanReply
+	(*RangeLimit)(nil),          // 49: pontoonpb.RangeLimit
+	(*BalanceHistory)(nil),      // 50: pontoonpb.BalanceHistory
+	(*CauseTotals)(nil),         // 51: pontoonpb.CauseTotals
+	(*StepTotals)(nil),          // 52: pontoonpb.StepTotals
+	(*PastChange)(nil),          // 53: pontoonpb.PastChange
+	(*Repairs)(nil),             // 54: pontoonpb.Repairs
+	(*FaultTolerance)(nil),      // 55: pontoonpb.FaultTolerance
+	(*RuleTolerance)(nil),       // 56: pontoonpb.RuleTolerance
+	(*DomainTolerance)(nil),     // 57: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 58: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 59: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 60: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 61: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 62: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 63: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 64: pontoonpb.GossipNotice
+	nil,                         // 65: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 66: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 67: pontoonpb.ChangeNodeStates.SeenEntry
+	nil,                         // 68: pontoonpb.SequencerActivity.LastEntry
+	nil,                         // 69: pontoonpb.PlacementReply.DivideEntry
+	(*Descriptor)(nil),          // 70: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 71: pontoonpb.AuthCommand
+	(*DecisionCommand)(nil),     // 72: pontoonpb.DecisionCommand
+	(*AuthTenant)(nil),          // 73: pontoonpb.AuthTenant
+	(*LockHolder)(nil),          // 74: pontoonpb.LockHolder
+	(*SequencerAuthority)(nil),  // 75: pontoonpb.SequencerAuthority
+	(*DecideCall)(nil),          // 76: pontoonpb.DecideCall
+	(*KeySpan)(nil),             // 77: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 78: pontoonpb.AuthDelta
+	(*Error)(nil),               // 79: pontoonpb.Error
+	(*AuthChange)(nil),          // 80: pontoonpb.AuthChange
+	(*DecideReply)(nil),         // 81: pontoonpb.DecideReply
 }
 var file_placement_proto_depIdxs = []int32{
 	3,   // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -7402,113 +7518,118 @@ var file_placement_proto_depIdxs = []int32{
 	5,   // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,   // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	10,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	68,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	70,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	9,   // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	19,  // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
+	20,  // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	10,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
 	11,  // 9: pontoonpb.PlacementCommand.set_node_state:type_name -> pontoonpb.SetNodeState
-	13,  // 10: pontoonpb.PlacementCommand.put_job:type_name -> pontoonpb.JobRecord
-	14,  // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
-	15,  // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
-	16,  // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	69,  // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
-	17,  // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	70,  // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
-	7,   // 17: pontoonpb.PlacementCommand.compact_tenant:type_name -> pontoonpb.TenantFloor
-	7,   // 18: pontoonpb.TenantFloors.rows:type_name -> pontoonpb.TenantFloor
-	64,  // 19: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
-	0,   // 20: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
-	0,   // 21: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	65,  // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
-	71,  // 23: pontoonpb.SettingRecord.tenant:type_name -> pontoonpb.AuthTenant
-	15,  // 24: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
-	24,  // 25: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
-	23,  // 26: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
-	72,  // 27: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
-	1,   // 28: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
-	27,  // 29: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	73,  // 30: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
-	26,  // 31: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	66,  // 32: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
-	6,   // 33: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
-	10,  // 34: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
-	9,   // 35: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	19,  // 36: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	68,  // 37: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	60,  // 38: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
-	29,  // 39: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
-	10,  // 40: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
-	11,  // 41: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
-	13,  // 42: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
-	14,  // 43: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	43,  // 44: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
-	15,  // 45: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
-	16,  // 46: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	69,  // 47: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
-	17,  // 48: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	74,  // 49: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
-	7,   // 50: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
-	40,  // 51: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	37,  // 52: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	35,  // 53: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	36,  // 54: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	34,  // 55: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	33,  // 56: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
-	32,  // 57: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
-	31,  // 58: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
-	30,  // 59: pontoonpb.NodeReport.write_samples:type_name -> pontoonpb.WriteSample
-	38,  // 60: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	42,  // 61: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
-	41,  // 62: pontoonpb.RangeReport.cuts:type_name -> pontoonpb.Cut
-	11,  // 63: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	13,  // 64: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	44,  // 65: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	19,  // 66: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	19,  // 67: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	46,  // 68: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	54,  // 69: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
-	45,  // 70: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	58,  // 71: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	58,  // 72: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	13,  // 73: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	59,  // 74: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	58,  // 75: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	39,  // 76: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	58,  // 77: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	53,  // 78: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
-	54,  // 79: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	54,  // 80: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	57,  // 81: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	12,  // 82: pontoonpb.PlanReply.verdict:type_name -> pontoonpb.NodeVerdict
-	49,  // 83: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
-	48,  // 84: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
-	50,  // 85: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
-	52,  // 86: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
-	51,  // 87: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
-	51,  // 88: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
-	56,  // 89: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	55,  // 90: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	54,  // 91: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	10,  // 92: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	75,  // 93: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	10,  // 94: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	68,  // 95: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	19,  // 96: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	47,  // 97: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	13,  // 98: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	76,  // 99: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	77,  // 100: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	78,  // 101: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	39,  // 102: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	61,  // 103: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	67,  // 104: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	79,  // 105: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
-	8,   // 106: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
-	107, // [107:107] is the sub-list for method output_type
-	107, // [107:107] is the sub-list for method input_type
-	107, // [107:107] is the sub-list for extension type_name
-	107, // [107:107] is the sub-list for extension extendee
-	0,   // [0:107] is the sub-list for field type_name
+	12,  // 10: pontoonpb.PlacementCommand.change_node_states:type_name -> pontoonpb.ChangeNodeStates
+	14,  // 11: pontoonpb.PlacementCommand.put_job:type_name -> pontoonpb.JobRecord
+	15,  // 12: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
+	16,  // 13: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
+	17,  // 14: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
+	71,  // 15: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	18,  // 16: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	72,  // 17: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
+	7,   // 18: pontoonpb.PlacementCommand.compact_tenant:type_name -> pontoonpb.TenantFloor
+	7,   // 19: pontoonpb.TenantFloors.rows:type_name -> pontoonpb.TenantFloor
+	65,  // 20: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	0,   // 21: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
+	0,   // 22: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
+	66,  // 23: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	0,   // 24: pontoonpb.ChangeNodeStates.state:type_name -> pontoonpb.NodeState
+	67,  // 25: pontoonpb.ChangeNodeStates.seen:type_name -> pontoonpb.ChangeNodeStates.SeenEntry
+	73,  // 26: pontoonpb.SettingRecord.tenant:type_name -> pontoonpb.AuthTenant
+	16,  // 27: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
+	25,  // 28: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
+	24,  // 29: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
+	74,  // 30: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
+	1,   // 31: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
+	28,  // 32: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
+	75,  // 33: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	27,  // 34: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
+	68,  // 35: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	6,   // 36: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
+	10,  // 37: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
+	9,   // 38: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	20,  // 39: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
+	70,  // 40: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	61,  // 41: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	30,  // 42: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
+	10,  // 43: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
+	11,  // 44: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
+	14,  // 45: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
+	15,  // 46: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
+	44,  // 47: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	16,  // 48: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
+	17,  // 49: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
+	71,  // 50: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	18,  // 51: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	76,  // 52: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
+	7,   // 53: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
+	12,  // 54: pontoonpb.PlacementCall.change_node_states:type_name -> pontoonpb.ChangeNodeStates
+	41,  // 55: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	38,  // 56: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	36,  // 57: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	37,  // 58: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	35,  // 59: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	34,  // 60: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	33,  // 61: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
+	32,  // 62: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
+	31,  // 63: pontoonpb.NodeReport.write_samples:type_name -> pontoonpb.WriteSample
+	39,  // 64: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	43,  // 65: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
+	42,  // 66: pontoonpb.RangeReport.cuts:type_name -> pontoonpb.Cut
+	11,  // 67: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	14,  // 68: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	45,  // 69: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	20,  // 70: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	20,  // 71: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	47,  // 72: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	55,  // 73: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	46,  // 74: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	59,  // 75: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	59,  // 76: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	14,  // 77: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	60,  // 78: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	59,  // 79: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	40,  // 80: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	59,  // 81: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	54,  // 82: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	55,  // 83: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	55,  // 84: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	58,  // 85: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	13,  // 86: pontoonpb.PlanReply.verdict:type_name -> pontoonpb.NodeVerdict
+	50,  // 87: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
+	49,  // 88: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
+	51,  // 89: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
+	53,  // 90: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
+	52,  // 91: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
+	52,  // 92: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
+	57,  // 93: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	56,  // 94: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	55,  // 95: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	10,  // 96: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	77,  // 97: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	10,  // 98: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	70,  // 99: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	20,  // 100: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	48,  // 101: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	14,  // 102: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	78,  // 103: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	79,  // 104: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	80,  // 105: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	40,  // 106: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	62,  // 107: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	69,  // 108: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	81,  // 109: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
+	8,   // 110: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
+	0,   // 111: pontoonpb.ChangeNodeStates.SeenEntry.value:type_name -> pontoonpb.NodeState
+	112, // [112:112] is the sub-list for method output_type
+	112, // [112:112] is the sub-list for method input_type
+	112, // [112:112] is the sub-list for extension type_name
+	112, // [112:112] is the sub-list for extension extendee
+	0,   // [0:112] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -7530,6 +7651,7 @@ func file_placement_proto_init() {
 		(*PlacementCommand_PutSetting)(nil),
 		(*PlacementCommand_AddNode)(nil),
 		(*PlacementCommand_SetNodeState)(nil),
+		(*PlacementCommand_ChangeNodeStates)(nil),
 		(*PlacementCommand_PutJob)(nil),
 		(*PlacementCommand_EndJob)(nil),
 		(*PlacementCommand_PutHold)(nil),
@@ -7539,7 +7661,7 @@ func file_placement_proto_init() {
 		(*PlacementCommand_Decide)(nil),
 		(*PlacementCommand_CompactTenant)(nil),
 	}
-	file_placement_proto_msgTypes[26].OneofWrappers = []any{
+	file_placement_proto_msgTypes[27].OneofWrappers = []any{
 		(*PlacementCall_Compact)(nil),
 		(*PlacementCall_RegisterNode)(nil),
 		(*PlacementCall_AllocateRanges)(nil),
@@ -7567,7 +7689,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   66,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

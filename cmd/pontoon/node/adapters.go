@@ -189,6 +189,9 @@ func openHeat(n *Node) *heatlog.Log {
 
 // InService implements api.Cluster.
 func (c clusterView) InService(ctx context.Context) error {
+	if open := auditHandover(c).unseal(ctx); !open {
+		return errors.New("the node is about to be removed, and rejects audited requests")
+	}
 	nodes, err := c.n.client.StaleNodes(ctx)
 	if err != nil {
 		nodes = c.n.peers.known()

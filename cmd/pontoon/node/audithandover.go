@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -20,6 +22,8 @@ const (
 	auditChunkTimeout = 10 * time.Second
 	// auditCopyTimeout limits a copy that another node makes for the placement leader. The next one continues it.
 	auditCopyTimeout = 5 * time.Minute
+	// unsealPoll is how often a sealed node checks whether its decommission was canceled.
+	unsealPoll = 200 * time.Millisecond
 	// auditUnreadableCode stands for placement.ErrAuditUnreadable between nodes.
 	auditUnreadableCode = codes.Aborted
 )
@@ -71,6 +75,9 @@ func (h auditHandover) call(
 
 func (h auditHandover) serve(ctx context.Context, req *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
 	if req.InheritFrom == 0 {
+		if req.Final {
+			defer h.n.support.Run(h.watchSeal) // HandOver seals the log first
+		}
 		return h.n.audit.HandOver(ctx, req)
 	}
 	ctx, cancel := context.WithTimeout(ctx, auditCopyTimeout)
@@ -80,6 +87,26 @@ func (h auditHandover) serve(ctx context.Context, req *pontoonpb.AuditFilesReque
 		return nil, status.Error(auditUnreadableCode, err.Error())
 	}
 	return &pontoonpb.AuditFilesResponse{}, err
+}
+
+// watchSeal returns once the audit log is open again.
+func (h auditHandover) watchSeal(ctx context.Context) {
+	for clock.Sleep(ctx, unsealPoll) {
+		if h.unseal(ctx) {
+			return
+		}
+	}
+}
+
+// unseal opens a sealed audit log if the node's decommission was canceled. It reports whether the log is open.
+func (h auditHandover) unseal(ctx context.Context) (open bool) {
+	stays := func(m placement.NodeInfo) bool {
+		return m.ID == h.n.id.Node && m.State < pontoonpb.NodeState_NODE_LEAVING
+	}
+	return h.n.audit.Unseal(func() bool {
+		nodes, err := h.n.client.CurrentNodes(ctx)
+		return err == nil && slices.ContainsFunc(nodes, stays)
+	})
 }
 
 func (h auditHandover) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {

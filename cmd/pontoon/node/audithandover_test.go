@@ -196,3 +196,54 @@ func TestSlowFinalCopyIsNotConfirmed(t *testing.T) {
 		o.awaitRemoval(o.ms[1])
 	})
 }
+
+// sealedNode decommissions a node whose final copy takes some seconds, and returns it once it rejects audited calls.
+func sealedNode(t *testing.T) (*operated, *Node) {
+	o := operate(t, "aaaa", func(c *Config) {
+		c.FS = errorfs.Wrap(c.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind == errorfs.OpFileWriteAt && strings.Contains(op.Path, "inherited") {
+				time.Sleep(audit.SealTime / 3)
+			}
+			return nil
+		}))
+	})
+	leaving := o.ms[1].n
+	o.setState(uint64(leaving.ID()), pontoonpb.NodeState_NODE_LEAVING)
+	o.await("the node is sealed", 5*time.Minute, func() bool { return !serveAudited(leaving, pb.Auth_UserAdd_FullMethodName) })
+	return o, leaving
+}
+
+// serveAudited records a call, unless the node would reject it.
+func serveAudited(n *Node, method string) bool {
+	if !n.audit.Enter() {
+		return false
+	}
+	defer n.audit.Leave()
+	n.audit.Record(audit.Call{Time: time.Now(), Method: method, Request: &pb.AuthRoleAddRequest{}})
+	return true
+}
+
+// TestUndrainEndsSeal cancels a decommission during the final copy, and begins another one before that copy ends.
+func TestUndrainEndsSeal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o, leaving := sealedNode(t)
+		id := uint64(leaving.ID())
+		if (clusterView{leaving}).InService(o.ctx) == nil {
+			t.Error("the node is ready while it rejects requests")
+		}
+		if verdict := checked(o.admin().NodeState(o.ctx, &pontoonpb.SetNodeState{Node: id})); !verdict.CancelsDecommission {
+			t.Errorf("the verdict on the undrain is %v, which does not mention the decommission", verdict)
+		}
+		o.await("the node serves again", time.Second, func() bool { return serveAudited(leaving, pb.Auth_RoleAdd_FullMethodName) })
+		if err := (clusterView{leaving}).InService(o.ctx); err != nil {
+			t.Errorf("the node serves, but is not ready: %v", err)
+		}
+		if err := leaving.SetNodeState(o.ctx, leaving.ID(), pontoonpb.NodeState_NODE_LEAVING); err != nil {
+			t.Fatal(err)
+		}
+		o.awaitRemoval(o.ms[1])
+		if resp := checked(o.admin().Audit(o.ctx, &pontoonpb.AuditRequest{Method: "RoleAdd"})); len(resp.Lines) != 1 {
+			t.Errorf("got the records %q, want that of the call between the decommissions", resp.Lines)
+		}
+	})
+}

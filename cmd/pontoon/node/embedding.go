@@ -23,9 +23,9 @@ func (n *Node) Directory(ctx context.Context) ([]*ids.Descriptor, error) {
 	return n.client.StaleDirectory(ctx)
 }
 
-// SetNodeState sets the state that the operator wants for a node.
+// SetNodeState sets the state that the operator wants for a node, without a verdict or a condition.
 func (n *Node) SetNodeState(ctx context.Context, id ids.NodeID, s pontoonpb.NodeState) error {
-	return n.client.SetNodeState(ctx, id, s)
+	return n.client.ChangeNodeStates(ctx, &pontoonpb.SetNodeState{Node: uint64(id), State: s}, nil)
 }
 
 // PutSetting sets one of the cluster's settings. It rejects an invalid value.

@@ -64,7 +64,7 @@ func TestConcurrentDecommissions(t *testing.T) {
 				requests.Go(func() { _, errs[i] = o.ms[2+i].n.Admin().NodeState(o.ctx, set) })
 			}
 			requests.Wait()
-			if accepted := errs[0] == nil && errs[1] == nil; accepted != bothFit {
+			if accepted := errs[0] == nil && errs[1] == nil; accepted != bothFit || errs[0] != nil && errs[1] != nil {
 				t.Fatalf("with %d nodes, the requests return %v", len(zones), errs)
 			}
 			time.Sleep(2 * time.Minute)

@@ -33,8 +33,8 @@ func (s placementAdmin) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pont
 	return s.n.client.Plan(ctx, q)
 }
 
-func (s placementAdmin) SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error {
-	return s.n.client.SetNodeState(ctx, node, state)
+func (s placementAdmin) ChangeNodeStates(ctx context.Context, set *pontoonpb.SetNodeState, seen []*pontoonpb.NodeStanding) error {
+	return s.n.client.ChangeNodeStates(ctx, set, seen)
 }
 
 func (s placementAdmin) SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error {

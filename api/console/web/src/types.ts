@@ -331,6 +331,7 @@ export interface NodeVerdict {
   leaders?: number
   safe_to_stop?: boolean
   needs_recovery?: boolean
+  cancels_decommission?: boolean
 }
 
 export interface OverviewResponse {
@@ -446,6 +447,8 @@ export interface Problem {
   ranges_total?: number
   since_ms?: string
   severe?: boolean
+  blocks_restart?: boolean
+  blocks_peers?: boolean
 }
 
 export interface ProcessUsage {

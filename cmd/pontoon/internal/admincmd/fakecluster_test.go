@@ -478,7 +478,7 @@ func (f *fakeCluster) shift(r *pontoonpb.RangeInfo, from, to uint64) bool {
 	return false
 }
 
-func (f *fakeCluster) NodeState(_ context.Context, s *pontoonpb.SetNodeState) (*pontoonpb.Recorded, error) {
+func (f *fakeCluster) NodeState(_ context.Context, s *pontoonpb.SetNodeState) (*pontoonpb.NodeVerdict, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, n := range f.nodes {
@@ -486,7 +486,7 @@ func (f *fakeCluster) NodeState(_ context.Context, s *pontoonpb.SetNodeState) (*
 			n.Node.State = s.State
 		}
 	}
-	return &pontoonpb.Recorded{}, nil
+	return &pontoonpb.NodeVerdict{}, nil // as 0.9.0 does
 }
 
 func (f *fakeCluster) JobEnd(_ context.Context, r *pontoonpb.EndJob) (*pontoonpb.Recorded, error) {

@@ -1,0 +1,96 @@
+package placement
+
+import (
+	"context"
+	"errors"
+
+	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// ChangeNodeStates gives the nodes that set names their state, if all nodes still have the states that the caller has
+// seen. Otherwise it fails with codes.Aborted, and the caller judges its change again. A caller that has seen no nodes
+// sets no condition. If the outcome is unknown, the error is *ids.AmbiguousError or the context's.
+func (c *Client) ChangeNodeStates(ctx context.Context, set *pontoonpb.SetNodeState, seen []*pontoonpb.NodeStanding) error {
+	change := &pontoonpb.ChangeNodeStates{
+		Nodes: append([]uint64{set.Node}, set.Others...), State: set.State, Seen: map[uint64]pontoonpb.NodeState{},
+	}
+	for _, n := range seen {
+		change.Seen[n.GetNode().GetId()] = n.GetNode().GetState()
+	}
+	err := c.sendNodeStates(ctx, change, false)
+	if _, unknown := errors.AsType[*ids.AmbiguousError](err); !unknown {
+		return err
+	}
+	// If the repetition is refused, the first attempt may still have taken effect, so its outcome stays unknown.
+	if c.sendNodeStates(ctx, change, true) != nil {
+		return err
+	}
+	return nil
+}
+
+// sendNodeStates takes one call. Only a leader of 0.9.0 needs one for each node, because it reads nothing but set_node_state.
+func (c *Client) sendNodeStates(ctx context.Context, change *pontoonpb.ChangeNodeStates, repeatable bool) error {
+	for i, node := range change.Nodes {
+		one := &pontoonpb.PlacementCall_SetNodeState{SetNodeState: &pontoonpb.SetNodeState{Node: node, State: change.State}}
+		reply, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: one, ChangeNodeStates: change}, repeatable)
+		if err != nil && i > 0 {
+			return errUnknown
+		}
+		if err != nil || reply.ChangedNodeStates {
+			return err
+		}
+	}
+	return nil
+}
+
+func nodeStatesCommand(change *pontoonpb.ChangeNodeStates) *pontoonpb.PlacementCommand {
+	return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_ChangeNodeStates{ChangeNodeStates: change}}
+}
+
+// proposeNodeStates proposes a conditional change. Until the upgrade is finished, some replicas may not know its command.
+// The leader then checks the condition itself, and proposes an unconditional command for each node.
+func (s stateMachine) proposeNodeStates(g *multiraft.Group, p proposal) {
+	change := p.command.GetChangeNodeStates()
+	s.mu.Lock()
+	replicasCheck := s.mu.catalog.Has(catalog.FeatureConditionalStates)
+	conflict := s.mu.catalog.CheckNodeStates(change)
+	s.mu.Unlock()
+	switch {
+	case replicasCheck:
+		s.proposeCommand(g, p)
+	case s.nodeStatesInFlight():
+		p.done(catalog.Result{Err: s.notLeader()}) // the caller retries
+	case conflict != nil:
+		p.done(catalog.Result{Err: conflict})
+	default:
+		s.proposeEachState(g, change, p.done)
+	}
+}
+
+// nodeStatesInFlight reports whether the log may have a change of node states that the catalog lacks.
+func (s stateMachine) nodeStatesInFlight() bool {
+	for _, w := range s.waiters {
+		if w.nodeState {
+			return true
+		}
+	}
+	return s.state.Applied.Term != s.term
+}
+
+// proposeEachState appends consecutive entries, so no other change comes between them.
+func (s stateMachine) proposeEachState(g *multiraft.Group, change *pontoonpb.ChangeNodeStates, done func(catalog.Result)) {
+	var last uint64
+	for _, node := range change.Nodes {
+		one := &pontoonpb.PlacementCommand_SetNodeState{SetNodeState: &pontoonpb.SetNodeState{Node: node, State: change.State}}
+		index, err := g.Propose(marshalCommand(&pontoonpb.PlacementCommand{Kind: one}))
+		if err != nil {
+			done(catalog.Result{Err: errUnknown}) // the caller's repetition completes the change
+			return
+		}
+		last = index
+	}
+	s.waiters[last] = waiter{term: s.term, nodeState: true, done: done}
+}
