@@ -44,7 +44,7 @@ func TestNodeChangesAreJudged(t *testing.T) {
 
 		o.ms[0].stop()
 		time.Sleep(10 * time.Second)
-		o.wantRefused(drain, "The node is drained")
+		o.wantRefused(drain, "is drained; run")
 		o.setState(node, pontoonpb.NodeState_NODE_UP)
 		o.wantRefused(drain, "Nothing was changed")
 		checked(o.admin().NodeState(o.ctx, &pontoonpb.SetNodeState{Node: failing, State: pontoonpb.NodeState_NODE_GONE}))
