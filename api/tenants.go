@@ -112,7 +112,7 @@ func (s *adminServer) Overview(ctx context.Context, r *pontoonpb.OverviewRequest
 	}
 	s.svc.tenants.NameUnavailable(ctx, s.svc.auth.Store.Copy(), resp.GetProblems())
 	for _, w := range resp.GetWarnings() {
-		if w.Kind == problem.KindQuotaFull {
+		if w.Kind == problem.QuotaFull.Name {
 			w.Text = s.svc.tenants.NameQuotas(ctx, s.svc.auth.Store.Copy(), w.Text)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -49,10 +50,6 @@ func (s *Service) forgetPlan() {
 // addPanic reports a recent panic in an overview.
 func (f *findings) addPanic(out *pontoonpb.OverviewResponse) {
 	if p := f.panicked.Load(); p.recent() {
-		overview.Add(out, &pontoonpb.Problem{
-			Kind:   "planner-failed",
-			Text:   "planning failed, so ranges may not be repaired or rebalanced: " + p.text,
-			Remedy: "undo the last change of settings, rules or labels, and save the output of pontoon debug bundle",
-		})
+		overview.Add(out, problem.PlannerFailed.New("planning failed, so ranges may not be repaired or rebalanced: "+p.text))
 	}
 }

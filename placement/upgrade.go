@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/internal/space"
 	"github.com/pontoon-kv/pontoon/placement/setting"
@@ -131,7 +132,7 @@ func (s *Service) whyUnfinished() string {
 		}
 		m := s.reports.lastLocked(n.ID)
 		if missing := space.MissingForReserve(m.GetCapacityBytes(), m.GetFreeBytes(), m.GetPendingReserveBytes(), freeMin); missing > 0 {
-			return fmt.Sprintf("node %v %s %s: %s", n.ID, n.Name, space.LacksReserve(missing), space.ReserveRemedy)
+			return fmt.Sprintf("node %v %s %s: %s", n.ID, n.Name, space.LacksReserve(missing), problem.UpgradeSpace.Remedy)
 		}
 	}
 	return ""

@@ -7,8 +7,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 )
 
-const kindAhead = "range-ahead"
-
 // aheadReporter reports the first range that is ahead of the sequencer. The report stays until the node restarts: writes
 // to other ranges let the sequencer catch up, but do not bring back what the older disks lack.
 type aheadReporter struct {
@@ -20,13 +18,9 @@ func (a *aheadReporter) report(r *Replica) {
 	if a.reported.Swap(true) {
 		return
 	}
-	p := problem.Problem{
-		Kind: kindAhead, Severe: true,
-		Text:   fmt.Sprintf("range %d is ahead of the sequencer, so the data directories are from different moments", r.id),
-		Remedy: "stop all nodes, and run pontoon salvage --rewind on all directories",
-	}
+	p := problem.RangeAhead.New(fmt.Sprintf("range %d is ahead of the sequencer, so the data directories are from different moments", r.id))
 	r.log.Error(p.Text + "; " + p.Remedy)
 	if a.board != nil {
-		a.board.Set(kindAhead, p)
+		a.board.Set(p.Kind, p)
 	}
 }

@@ -106,9 +106,7 @@ func Unfinished(c *auth.Copy, root bool) *pontoonpb.Problem {
 	if root {
 		text += ": " + firstOf(names, tenantsNamedMax)
 	}
-	return &pontoonpb.Problem{
-		Kind: problem.KindTenantDeleting, Text: text, Remedy: "unless `pontoon tenant delete` is still running, run it again",
-	}
+	return problem.TenantDeleting.New(text)
 }
 
 // finished returns the names of a tenant's adoptions, or an error if one is in progress.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/api/usage"
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router"
@@ -83,7 +84,7 @@ func (s *Service) warnings() []string {
 	if s.deps.AutoCompaction {
 		return nil
 	}
-	return []string{tenancy.NoAutoCompaction + ": " + tenancy.NoAutoCompactionRemedy}
+	return []string{tenancy.NoAutoCompaction + ": " + problem.TenantsUncompacted.Remedy}
 }
 
 // TenantRaiseStart implements pontoonpb.TenantsServer.

@@ -12,10 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-const (
-	noBaseline       = "the cluster has not finalized an earlier upgrade, so this node serves no clients"
-	noBaselineRemedy = "keep it drained, and run `pontoon cluster finish-upgrade` with the --endpoints of the other nodes; or roll it back"
-)
+const noBaseline = "the cluster has not finalized an earlier upgrade, so this node serves no clients"
 
 // AwaitBaseline waits until the cluster has the features that request paths assume. It returns false if ctx ends first.
 // Call it once, after the node has heard from a sequencer, and before it serves clients.
@@ -23,7 +20,7 @@ const (
 // A sequencer of this release has enabled the baseline, so only one of the previous release makes a node wait. The node
 // keeps voting and replicating meanwhile, so the cluster loses no fault tolerance.
 func (g *Gate) AwaitBaseline(ctx context.Context, cfg Config) bool {
-	defer cfg.Problems.Set(kindNotReady)
+	defer cfg.Problems.Set(problem.NoBaseline.Name)
 	var logged time.Time
 	for {
 		err := requireBaseline(ctx, cfg.Placement)
@@ -38,11 +35,11 @@ func (g *Gate) AwaitBaseline(ctx context.Context, cfg Config) bool {
 				// another waiting node fails, and stalls the range meanwhile.
 				cfg.Node.HandOver()
 			}
-			g.reason.Store(noBaseline + ": " + noBaselineRemedy)
-			cfg.Problems.Set(kindNotReady, problem.Problem{Kind: kindNotReady, Text: noBaseline, Remedy: noBaselineRemedy})
+			g.reason.Store(noBaseline + ": " + problem.NoBaseline.Remedy)
+			cfg.Problems.Set(problem.NoBaseline.Name, problem.NoBaseline.New(noBaseline))
 			if time.Since(logged) >= reportAfter {
 				logged = time.Now()
-				cfg.Logger.Warn(noBaseline, zap.String("remedy", noBaselineRemedy))
+				cfg.Logger.Warn(noBaseline, zap.String("remedy", problem.NoBaseline.Remedy))
 			}
 			pause = pollMax
 		}

@@ -49,7 +49,7 @@ func TestAwaitBaseline(t *testing.T) {
 				for sign, shown := range map[string]bool{
 					"declines to lead": g.LacksBaseline(),
 					"hands over":       node.handovers.Load() == 1,
-					"logs the remedy":  logs.FilterField(zap.String("remedy", noBaselineRemedy)).Len() > 0,
+					"logs the remedy":  logs.FilterField(zap.String("remedy", problem.NoBaseline.Remedy)).Len() > 0,
 					"reports it":       len(board.List()) > 0,
 					"fails with it":    strings.Contains(g.Check(t.Context()).Error(), "finish-upgrade"),
 				} {

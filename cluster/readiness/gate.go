@@ -37,8 +37,6 @@ const (
 	reportAfter = 10 * time.Second
 )
 
-const kindNotReady = "not-ready"
-
 // Placement is the part of placement.Client that the gate uses.
 type Placement interface {
 	Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
@@ -106,7 +104,7 @@ func (g *Gate) Check(ctx context.Context) error {
 // Await waits until the node is ready, and opens the gate. It returns false if ctx ends first. Call it once, after
 // the node has registered.
 func (g *Gate) Await(ctx context.Context, cfg Config) bool {
-	defer cfg.Problems.Set(kindNotReady)
+	defer cfg.Problems.Set(problem.NotReady.Name)
 	began := time.Now()
 	w := &waiter{cfg: cfg, replicas: newReplicas(cfg), progressed: began, blockedSince: began}
 	for reported := began; ; {
@@ -122,10 +120,7 @@ func (g *Gate) Await(ctx context.Context, cfg Config) bool {
 		if time.Since(reported) >= reportAfter {
 			reported = time.Now()
 			cfg.Logger.Warn("the node is not ready yet", zap.String("reason", reason))
-			cfg.Problems.Set(kindNotReady, problem.Problem{
-				Kind: kindNotReady, Warning: true, Text: "not ready since its start: " + reason,
-				Remedy: "do not stop another node until it is ready",
-			})
+			cfg.Problems.Set(problem.NotReady.Name, problem.NotReady.New("not ready since its start: "+reason))
 		}
 		if !clock.Sleep(ctx, min(max(time.Since(began)/50, pollMin), pollMax)) {
 			return false

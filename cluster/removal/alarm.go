@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/prometheus/client_golang/prometheus"
@@ -26,40 +26,27 @@ func (cs *Claims) Problems(self ids.NodeID, name func(ids.NodeID) string) (out [
 
 // Twins describes a second cluster at these peer addresses.
 func Twins(addrs []string) *pontoonpb.Problem {
-	return &pontoonpb.Problem{
-		Kind: overview.KindSplit, Severe: true,
-		Text:   "a separate cluster with the same configuration runs at " + strings.Join(addrs, ", ") + ", and clients may reach both",
-		Remedy: "run pontoon cluster status on both sides, stop the one without your data, and rejoin its nodes with empty data directories",
-	}
+	return problem.Split.New("a separate cluster with the same configuration runs at " + strings.Join(addrs, ", ") + ", and clients may reach both")
 }
 
 // Problem describes a claim of the node named peer about the node named self.
 func (c Claim) Problem(self, peer string) *pontoonpb.Problem {
-	p := &pontoonpb.Problem{
-		Kind: overview.KindSplit, Node: uint64(c.By), Severe: true, SinceMs: time.Since(c.Since).Milliseconds(),
-	}
 	claim := peer + " rejects " + self + " as removed"
 	if c.Fence {
 		claim += " by pontoon range recover"
 	}
+	p := problem.SplitUnconfirmed.On(c.By, claim+", and "+self+" reaches no quorum that could confirm this", "NODE", self)
 	if c.Refuted {
-		p.Text = "the cluster has split: " + claim + ", but the quorum of " + self + " still lists it"
-		p.Remedy = "stop " + peer + ", save any writes that only it has, and replace it with an empty data directory"
-		return p
+		p = problem.SplitRefuted.On(c.By, "the cluster has split: "+claim+", but the quorum of "+self+" still lists it", "NODE", peer)
 	}
-	p.Text = claim + ", and " + self + " reaches no quorum that could confirm this"
-	p.Remedy = "if that is a mistake, start the other nodes on this side; otherwise stop " + self +
-		" and rejoin with an empty data directory"
+	p.SinceMs = time.Since(c.Since).Milliseconds()
 	return p
 }
 
 // Running describes a fenced node that still runs.
 func Running(node ids.NodeID, name string) *pontoonpb.Problem {
-	return &pontoonpb.Problem{
-		Kind: overview.KindSplit, Node: uint64(node), Severe: true,
-		Text:   name + " was declared lost by pontoon range recover, but is running and may serve a separate cluster",
-		Remedy: "run pontoon cluster status on " + name + ", decide which side to keep, and stop the other one",
-	}
+	text := name + " was declared lost by pontoon range recover, but is running and may serve a separate cluster"
+	return problem.SplitByRecovery.On(node, text, "NODE", name)
 }
 
 // Register registers the alarm's metric.

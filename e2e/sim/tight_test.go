@@ -236,7 +236,7 @@ func TestLaggingNodeRestoresQuorum(t *testing.T) {
 			c := newTightCluster(t, Options{Nodes: 3, Configure: oneRange}, diskOfMiB(1000), diskOfMiB(1000), diskOfMiB(50))
 			c.lagBehind(0.075)
 			c.Restart(3)
-			c.awaitProblem(problem.KindNoSpace) // the range has quorum, so the reserve stays
+			c.awaitProblem(problem.ReplicaNoSpace.Name) // the range has quorum, so the reserve stays
 			c.Kill(2)
 			c.awaitWrites()
 		})
@@ -263,7 +263,7 @@ func TestSnapshotThatCannotFit(t *testing.T) {
 		}
 		var lacks float64
 		var unit string
-		remedy := c.awaitProblem(problem.KindNoSpace).Remedy
+		remedy := c.awaitProblem(problem.ReplicaNoSpace.Name).Remedy
 		if _, err := fmt.Sscanf(remedy, "free at least %f %s on the disk of n3", &lacks, &unit); err != nil {
 			t.Fatalf("the remedy is %q: %v", remedy, err)
 		}
@@ -276,7 +276,7 @@ func TestSnapshotThatCannotFit(t *testing.T) {
 
 // awaitCountedAsFailed waits until status reports a node without space, and checks that it tolerates no further failure.
 func (c *tightCluster) awaitCountedAsFailed(i int) {
-	c.awaitProblem(problem.KindNoSpace)
+	c.awaitProblem(problem.ReplicaNoSpace.Name)
 	if o, err := c.status(); err != nil || o.MayFail != 0 {
 		c.t.Errorf("status tolerates %d failures: %v", o.GetMayFail(), err)
 	}
@@ -338,7 +338,7 @@ func newLaggingPlacementReplica(t *testing.T) *tightCluster {
 	}
 	c.leaveFree(3, 0.002)
 	c.Restart(3)
-	if p := c.awaitProblem(problem.KindNoSpace); !slices.Contains(p.Ranges, uint64(ids.PlacementRange)) {
+	if p := c.awaitProblem(problem.ReplicaNoSpace.Name); !slices.Contains(p.Ranges, uint64(ids.PlacementRange)) {
 		t.Errorf("status names the ranges %v", p.Ranges)
 	}
 	return c
@@ -567,7 +567,7 @@ func (c *tightCluster) outage(rng *rand.Rand, lagging, failing int) {
 			return err
 		}
 		o, _ := c.status()
-		if !slices.ContainsFunc(o.GetProblems(), func(p *pontoonpb.Problem) bool { return p.Kind == problem.KindNoSpace }) {
+		if !slices.ContainsFunc(o.GetProblems(), func(p *pontoonpb.Problem) bool { return p.Kind == problem.ReplicaNoSpace.Name }) {
 			return fmt.Errorf("%w; status has %v", err, o.GetProblems())
 		}
 		return nil

@@ -45,11 +45,8 @@ type Node struct {
 	AutoCompaction bool
 }
 
-// The warning about tenants in a cluster that does not compact by itself.
-const (
-	NoAutoCompaction       = "automatic compaction is off, so the history of tenants stays on disk even if they compact"
-	NoAutoCompactionRemedy = "start all nodes with --auto-compaction-retention, such as 10m"
-)
+// NoAutoCompaction warns of tenants in a cluster that does not compact by itself.
+const NoAutoCompaction = "automatic compaction is off, so the history of tenants stays on disk even if they compact"
 
 const (
 	// syncInterval is how stale the floors of quotas and serializable reads can be, once the node has heard of a change.

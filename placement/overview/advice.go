@@ -3,14 +3,12 @@ package overview
 import (
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
-
-// kindLowFactor is the kind of the advice about the replication factor.
-const kindLowFactor = "low-replication-factor"
 
 // Advice says if a cluster of an earlier release tolerates fewer failures, or keeps fewer copies, than it would if
 // its replication factor followed the declared members, as etcd's does. Nodes that joined to add capacity do not
@@ -26,7 +24,7 @@ func Advice(c *balancer.Cluster) []*pontoonpb.Problem {
 	auto := *c
 	auto.Settings.FollowMembers = true
 	copies, advised := fewestVoters(c), fewestVoters(&auto)
-	advice := &pontoonpb.Problem{Kind: kindLowFactor, Remedy: "run `pontoon balance settings replicas=auto`"}
+	advice := problem.LowFactor.New("")
 	switch tolerated := (copies - 1) / 2; {
 	case tolerated < (advised-1)/2:
 		advice.Text = fmt.Sprintf("with %s the cluster tolerates %s; etcd with %d members tolerates %d",

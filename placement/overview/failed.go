@@ -10,13 +10,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-)
-
-// The kinds of problems for failed replicas on live nodes.
-const (
-	kindStopped = "replica-stopped"
-	kindMissing = "replica-missing"
 )
 
 // failedReplicas counts a node's failed replicas of one kind, and lists the first few.
@@ -65,43 +58,35 @@ func (p *problems) cramped(node ids.NodeID) {
 	if of.total == 0 {
 		return
 	}
+	kind := problem.ReplicaNoSpace
+	if of.holdQuorum {
+		kind = problem.ReplicaNoSpaceNeeded
+	} else if p.Cluster.Settings.Paused[balancer.Repair] {
+		kind = problem.ReplicaNoSpacePaused
+	}
 	name := p.name(node)
 	enough := of.lacksBytes + of.lacksBytes/16 // it is printed rounded, possibly down
-	remedy := fmt.Sprintf("free at least %s on the disk of %s, or enlarge it; ", humanize.Bytes(enough), name)
-	switch {
-	case of.holdQuorum:
-		remedy += "if that is impossible and no other voter can return, stop " + name + " and run pontoon range recover"
-	case p.Cluster.Settings.Paused[balancer.Repair]:
-		remedy += resumeRemedy
-	default:
-		remedy += "otherwise a range with quorum removes the replica after a minute, and adds it again where it fits"
-	}
-	p.add(problem.KindNoSpace, &pontoonpb.Problem{
-		Text: fmt.Sprintf("%s has too little disk space to catch up on %s (%s)",
-			name, humanize.GroupedCount(of.total, "range"), some(of.ranges, of.total)),
-		Remedy: remedy, Node: uint64(node), Ranges: of.ranges, RangesTotal: uint32(of.total), SinceMs: of.since.Milliseconds(),
-	})
+	text := fmt.Sprintf("%s has too little disk space to catch up on %s (%s)",
+		name, humanize.GroupedCount(of.total, "range"), some(of.ranges, of.total))
+	p.addOf(kind.On(node, text, "SIZE", humanize.Bytes(enough), "NODE", name), of.ranges, of.total, of.since)
 }
 
 // failed adds the problems of a node's stopped and missing replicas.
 func (p *problems) failed(node ids.NodeID) {
-	add := func(kind, what, remedy string, of failedReplicas) {
+	add := func(kind *problem.Kind, what string, of failedReplicas) {
 		if of.total == 0 {
 			return
-		}
-		if p.Cluster.Settings.Paused[balancer.Repair] {
-			remedy = resumeRemedy
 		}
 		ranges := "range"
 		if of.total > 1 {
 			ranges = "ranges"
 		}
-		p.add(kind, &pontoonpb.Problem{
-			Text:   fmt.Sprintf("%s has %s: %s %s", p.name(node), humanize.GroupedCount(of.total, what), ranges, some(of.ranges, of.total)),
-			Remedy: remedy, Node: uint64(node), Ranges: of.ranges, RangesTotal: uint32(of.total), SinceMs: of.since.Milliseconds(),
-		})
+		m := kind.On(node, fmt.Sprintf("%s has %s: %s %s", p.name(node), humanize.GroupedCount(of.total, what), ranges, some(of.ranges, of.total)))
+		if p.Cluster.Settings.Paused[balancer.Repair] {
+			m.Remedy = problem.RepairPaused.Remedy
+		}
+		p.addOf(m, of.ranges, of.total, of.since)
 	}
-	add(kindStopped, "stopped replica", "see the node's log for the cause; a range with quorum replaces its replica automatically",
-		p.held[node].stopped)
-	add(kindMissing, "missing replica", "", p.held[node].missing)
+	add(problem.ReplicaStopped, "stopped replica", p.held[node].stopped)
+	add(problem.ReplicaMissing, "missing replica", p.held[node].missing)
 }

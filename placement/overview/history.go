@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -71,21 +72,21 @@ const (
 
 // problemEvents has the event texts for the start and the end of a problem. Other kinds record no events.
 var problemEvents = map[string][2]string{
-	KindNoMajority:   {"ranges lost quorum and cannot accept writes", "all ranges regained quorum"},
-	KindLeaderless:   {"ranges have no leader", "all ranges have a leader again"},
-	kindStalled:      {"watchers are stalled by an unavailable range", "no watchers are stalled any more"},
-	KindFull:         {"%s is full", "%s accepts writes again"},
-	kindShortOfSpace: {"%s is short of disk space", "%s is no longer short of disk space"},
-	KindCorrupt:      {"a range has inconsistent replicas", "all replicas are consistent again"},
-	kindStopped:      {"%s has stopped replicas", "%s no longer has stopped replicas"},
-	kindMissing:      {"%s is missing replicas", "%s is no longer missing replicas"},
-	KindSilent:       {"%s is unreachable", "%s is reachable again"},
-	KindLink:         {"%s has a broken link to another node", "the links of %s recovered"},
-	KindSlow:         {"%s is slow", "%s is no longer slow"},
-	KindFewReplicas:  {"ranges are under-replicated", "all ranges are fully replicated"},
-	KindNoMargin:     {"no fault tolerance left", "fault tolerance restored"},
-	kindDomainFatal:  {"the loss of one failure domain would cost quorum", "quorum no longer depends on one failure domain"},
-	KindDrained:      {"%s is drained", "%s is back in service"},
+	problem.NoQuorum.Name:       {"ranges lost quorum and cannot accept writes", "all ranges regained quorum"},
+	problem.Leaderless.Name:     {"ranges have no leader", "all ranges have a leader again"},
+	problem.WatchStalled.Name:   {"watchers are stalled by an unavailable range", "no watchers are stalled any more"},
+	problem.NodeFull.Name:       {"%s is full", "%s accepts writes again"},
+	problem.DiskShort.Name:      {"%s is short of disk space", "%s is no longer short of disk space"},
+	problem.Inconsistent.Name:   {"a range has inconsistent replicas", "all replicas are consistent again"},
+	problem.ReplicaStopped.Name: {"%s has stopped replicas", "%s no longer has stopped replicas"},
+	problem.ReplicaMissing.Name: {"%s is missing replicas", "%s is no longer missing replicas"},
+	problem.NodeSilent.Name:     {"%s is unreachable", "%s is reachable again"},
+	problem.LinkBroken.Name:     {"%s has a broken link to another node", "the links of %s recovered"},
+	problem.NodeSlow.Name:       {"%s is slow", "%s is no longer slow"},
+	problem.FewReplicas.Name:    {"ranges are under-replicated", "all ranges are fully replicated"},
+	problem.NoMargin.Name:       {"no fault tolerance left", "fault tolerance restored"},
+	problem.DomainFatal.Name:    {"the loss of one failure domain would cost quorum", "quorum no longer depends on one failure domain"},
+	problem.NodeDrained.Name:    {"%s is drained", "%s is back in service"},
 }
 
 // Update compares the state with that of the last call, and returns the events in between, oldest first.
@@ -120,7 +121,7 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 		}
 		// A node sheds replicas as soon as it lacks space, and a stopped replica is removed at once. Either
 		// may end the problem within eventAfter.
-		due := s.Cluster.Now-b.at >= eventAfter || p.Kind == kindShortOfSpace || p.Kind == KindFull || p.Kind == kindStopped
+		due := s.Cluster.Now-b.at >= eventAfter || p.Kind == problem.DiskShort.Name || p.Kind == problem.NodeFull.Name || p.Kind == problem.ReplicaStopped.Name
 		if words, ok := problemEvents[p.Kind]; ok && !b.recorded && due {
 			b.recorded = true
 			record(p.Kind, p.Node, false, s.about(words[0], p.Node))
@@ -129,10 +130,10 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 		h.begun[key], current[key] = b, true
 	}
 	for key, b := range h.begun {
-		if current[key] || key.kind == kindShortOfSpace && current[problemKey{KindFull, key.node}] {
+		if current[key] || key.kind == problem.DiskShort.Name && current[problemKey{problem.NodeFull.Name, key.node}] {
 			continue
 		}
-		if b.recorded && key.kind == KindNoMargin && s.view().mayFail == 0 {
+		if b.recorded && key.kind == problem.NoMargin.Name && s.view().mayFail == 0 {
 			continue // it still holds, but a worse problem hides it, or the cluster has shrunk
 		}
 		if b.recorded && !s.removed(key.node) {
@@ -157,7 +158,7 @@ func (s *State) ending(key problemKey) (words string, over bool) {
 		return words, true
 	}
 	switch n := &s.Cluster.Nodes[i]; {
-	case key.kind != KindDrained:
+	case key.kind != problem.NodeDrained.Name:
 		return words, n.Live
 	case n.Live:
 		return words, n.State == balancer.Up

@@ -3,14 +3,12 @@ package overview
 import (
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/internal/space"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
-
-const kindLearnerNoSpace = "learner-no-space"
 
 // unfilledLearner adds the problem of a learner member that has no space for the ranges that it still lacks. It can
 // then not be promoted.
@@ -36,9 +34,7 @@ func (p *problems) unfilledLearner(n *balancer.Node) {
 	}
 	name := p.name(n.ID)
 	missing := humanize.Bytes(uint64(bytes - min(spare, room)))
-	p.add(kindLearnerNoSpace, &pontoonpb.Problem{
-		Text:   fmt.Sprintf("the learner %s cannot be filled: it needs about %s more space for %s", name, missing, humanize.GroupedCount(len(lacking), "range")),
-		Remedy: "enlarge its disk, raise its --quota-backend-bytes, or remove the member",
-		Node:   uint64(n.ID), Ranges: lacking[:min(len(lacking), rangesNamed)], RangesTotal: uint32(len(lacking)),
-	})
+	text := fmt.Sprintf("the learner %s cannot be filled: it needs about %s more space for %s",
+		name, missing, humanize.GroupedCount(len(lacking), "range"))
+	p.addOf(problem.LearnerNoSpace.On(n.ID, text, "NODE", name), lacking[:min(len(lacking), rangesNamed)], len(lacking), 0)
 }

@@ -4,15 +4,10 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-)
-
-// The kinds of problems of nodes that are alive.
-const (
-	KindLink = "link-broken"
-	KindSlow = "node-slow"
 )
 
 // degraded adds the slow nodes and the broken links between live nodes.
@@ -41,7 +36,7 @@ func (p *problems) degraded() {
 		}
 	}
 	if links > nodesNamed {
-		p.add(KindLink, &pontoonpb.Problem{Text: humanize.Number(links-nodesNamed) + " more links are broken"})
+		p.add(summary(problem.LinkBroken, humanize.Number(links-nodesNamed)+" more links are broken"))
 	}
 }
 
@@ -66,13 +61,11 @@ func (p *problems) link(from ids.NodeID, l *pontoonpb.LinkReport, both bool) {
 	} else {
 		text += ", and no relay is available"
 	}
-	m := &pontoonpb.Problem{
-		Text: text, Node: uint64(from), SinceMs: l.BrokenMs,
-		Remedy: fmt.Sprintf("check firewalls and routes between the peer URLs of %s and %s", a, b),
-		Severe: l.Via == 0 && (p.held[ids.NodeID(l.Node)].leaders > 0 || both && p.held[from].leaders > 0),
-	}
+	m := problem.LinkBroken.On(from, text, "NODE", a, "PEER", b)
+	m.SinceMs = l.BrokenMs
+	m.Severe = l.Via == 0 && (p.held[ids.NodeID(l.Node)].leaders > 0 || both && p.held[from].leaders > 0)
 	explainLink(m, a, l.Error)
-	p.add(KindLink, m)
+	p.add(m)
 }
 
 func (p *problems) slow(n ids.NodeID, why string) {
@@ -80,8 +73,5 @@ func (p *problems) slow(n ids.NodeID, why string) {
 	if led := p.held[n].leaders; led > 0 {
 		leads = "it still leads " + humanize.GroupedCount(led, "range")
 	}
-	p.add(KindSlow, &pontoonpb.Problem{
-		Text: fmt.Sprintf("%s is slow: %s; %s", p.name(n), why, leads), Node: uint64(n),
-		Remedy: "check its CPU, memory, disk and network; it gets leaders again once it has recovered",
-	})
+	p.add(problem.NodeSlow.On(n, fmt.Sprintf("%s is slow: %s; %s", p.name(n), why, leads)))
 }

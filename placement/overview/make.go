@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/overview/nodestate"
@@ -53,7 +54,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	}
 	out.Rates = s.rates()
 	out.Verdict = v.verdict(out)
-	AddWarnings(out, v.findings.warnings)
+	addWarnings(out, v.findings.warnings...)
 	out.Fills, out.Speed = s.fills(out), speed(out.Rates)
 	if s.Leader != 0 && s.Listening {
 		out.Errors = append(out.Errors,
@@ -197,11 +198,11 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 		return "No problems, but some schedulers are paused; run pontoon balance resume to resume them."
 	case v.small:
 		return "No problems, but the cluster cannot tolerate a node failure: that requires three nodes and three replicas."
-	case len(out.Warnings) > 0 && out.Warnings[0].Kind == kindDomainFatal:
+	case len(out.Warnings) > 0 && out.Warnings[0].Kind == problem.DomainFatal.Name:
 		return "No problems, but " + out.Warnings[0].Text + "."
 	case v.mayFail == 0 && len(out.Warnings) == 0:
 		return "No problems, but a rule gives some ranges too few replicas to tolerate a node failure."
-	case len(out.Warnings) > 0 && out.Warnings[0].Kind == kindDisplaced:
+	case len(out.Warnings) > 0 && out.Warnings[0].Kind == problem.RuleDisplaced.Name:
 		return "No problems, but some replicas are on nodes that their rule excludes."
 	case v.Work.Shortfall != nil:
 		return "No problems, but some replicas cannot move for lack of disk space."

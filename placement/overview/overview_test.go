@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/datadriven"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -48,7 +49,7 @@ func show(o *pontoonpb.OverviewResponse) string {
 		}
 	}
 	for _, w := range o.Warnings {
-		if w.Kind == kindDomainFatal {
+		if w.Kind == problem.DomainFatal.Name {
 			fmt.Fprintf(&b, "warning: %s\n    %s\n", w.Text, w.Remedy)
 		}
 	}

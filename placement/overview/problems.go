@@ -13,22 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// The kinds of problems, the worst first.
-const (
-	KindNoLeader    = "no-placement-leader" // nothing can be written
-	KindNoMajority  = "range-no-majority"
-	KindLeaderless  = "range-no-leader"
-	KindFull        = "node-full"
-	KindCorrupt     = "replica-corrupt"
-	KindSilent      = "node-silent"
-	KindExpected    = "node-not-started"
-	KindFewReplicas = "range-few-replicas"
-	KindBehind      = "replica-behind"
-	KindNoMargin    = "no-node-may-fail"
-	KindFills       = "disk-fills"
-	KindDrained     = "node-drained"
-)
-
 const (
 	// leaderlessAfter is how long a range may lack a known leader before that is a problem. An election takes a second,
 	// and nodes report every other second.
@@ -286,10 +270,7 @@ func Problems(s *State) []*pontoonpb.Problem { return s.view().problems() }
 func (v *view) problems() []*pontoonpb.Problem {
 	p := &problems{view: v}
 	if v.Leader == 0 {
-		p.add(KindNoLeader, &pontoonpb.Problem{
-			Text:   "no placement leader is reachable: this node gets no revisions, so its writes are blocked",
-			Remedy: "restart or reconnect the unreachable nodes", Severe: true,
-		})
+		p.add(problem.NoLeader.New("no placement leader is reachable: this node gets no revisions, so its writes are blocked"))
 	}
 	p.ranges()
 	p.stalledWatchers()
@@ -308,14 +289,24 @@ type problems struct {
 	all []*pontoonpb.Problem
 }
 
-func (p *problems) add(kind string, m *pontoonpb.Problem) {
-	m.Kind = kind
-	p.all = append(p.all, m)
+func (p *problems) add(m *pontoonpb.Problem) { p.all = append(p.all, m) }
+
+// addOf adds a problem of total ranges, of which some are listed. since is 0 if its duration is unknown.
+func (p *problems) addOf(m *pontoonpb.Problem, listed []uint64, total int, since time.Duration) {
+	m.Ranges = listed
+	m.RangesTotal = uint32(total)
+	m.SinceMs = since.Milliseconds()
+	p.add(m)
+}
+
+// summary stands for further problems of a kind. Those that are listed have the remedy.
+func summary(kind *problem.Kind, text string) *pontoonpb.Problem {
+	return &pontoonpb.Problem{Kind: kind.Name, Text: text}
 }
 
 // ranges adds the problems of ranges.
 func (p *problems) ranges() {
-	add := func(t trouble, kind, remedy, one, many string) {
+	add := func(t trouble, kind *problem.Kind, remedy, one, many string) {
 		g := &p.of[t]
 		if g.total == 0 {
 			return
@@ -327,29 +318,22 @@ func (p *problems) ranges() {
 		if t >= leaderless {
 			text += ": " + g.keys.impact()
 		}
-		p.add(kind, &pontoonpb.Problem{
-			Text: text, Remedy: remedy, Ranges: g.ranges, RangesTotal: uint32(g.total),
-			SinceMs: g.since.Milliseconds(), Severe: t >= leaderless,
-		})
+		m := kind.New(text)
+		m.Remedy = cmp.Or(remedy, m.Remedy)
+		p.addOf(m, g.ranges, g.total, g.since)
 	}
 	since := humanize.Duration(p.of[leaderless].since)
-	add(lost, KindNoMajority, p.quorumRemedy(), "range %d has lost quorum",
-		"%s ranges have lost quorum")
-	add(leaderless, KindLeaderless, "run pontoon range explain to find the cause",
-		"range %d has had no leader for "+since, "%s ranges have no leader, the longest for "+since)
-	add(few, KindFewReplicas, p.repairRemedy(), "range %d is under-replicated", "%s ranges are under-replicated")
-	add(behind, KindBehind, "", "range %d has a lagging replica",
-		"%s ranges have lagging replicas")
+	add(lost, problem.NoQuorum, p.quorumRemedy(), "range %d has lost quorum", "%s ranges have lost quorum")
+	add(leaderless, problem.Leaderless, "", "range %d has had no leader for "+since, "%s ranges have no leader, the longest for "+since)
+	add(few, problem.FewReplicas, p.repairRemedy(), "range %d is under-replicated", "%s ranges are under-replicated")
+	add(behind, problem.ReplicaBehind, "", "range %d has a lagging replica", "%s ranges have lagging replicas")
 }
 
 // corrupt adds the alarms for inconsistent replicas.
 func (p *problems) corrupt() {
 	for _, c := range p.corruptReplicas() {
-		p.add(KindCorrupt, &pontoonpb.Problem{
-			Text:   fmt.Sprintf("range %d has inconsistent replicas%s", c.rangeID, p.oddOnes(c)),
-			Remedy: fmt.Sprintf("run pontoon range check %d to check them again", c.rangeID),
-			Ranges: []uint64{c.rangeID}, RangesTotal: 1, Severe: true,
-		})
+		text := fmt.Sprintf("range %d has inconsistent replicas%s", c.rangeID, p.oddOnes(c))
+		p.addOf(problem.Inconsistent.New(text, "RANGE", fmt.Sprint(c.rangeID)), []uint64{c.rangeID}, 1, 0)
 	}
 }
 
@@ -362,20 +346,16 @@ func (p *problems) nodes() {
 			continue
 		}
 		name := p.name(n.ID)
-		one := func(kind, text, remedy string, severe bool) *pontoonpb.Problem {
-			m := &pontoonpb.Problem{Text: text, Remedy: remedy, Node: uint64(n.ID), Severe: severe}
-			p.add(kind, m)
-			return m
-		}
 		switch {
 		case (n.Expected || more.unstarted()) && p.Leader == 0 && n.Live: // it runs, but cannot register without a leader
 			continue
 		case n.Expected:
-			one(KindExpected, name+" was added but has not started yet",
-				"start it with --initial-cluster-state=existing or --join, or remove it with pontoon node decommission "+name+" --lost", false)
+			p.add(problem.NodeNotStarted.On(n.ID, name+" was added but has not started yet", "NODE", name))
 			continue
 		case more.unstarted(): // a bootstrap member, which has replicas from the start
-			p.explainUnreachable(one(KindExpected, name+" has not started yet", "start it with the same --initial-cluster", false))
+			m := problem.NodeNotBootstrapped.On(n.ID, name+" has not started yet")
+			p.explainUnreachable(m)
+			p.add(m)
 			continue
 		case !n.Live:
 			if silent++; silent <= nodesNamed {
@@ -387,30 +367,23 @@ func (p *problems) nodes() {
 		p.cramped(n.ID)
 		p.unfilledLearner(n)
 		if more.Report.GetFull() {
-			p.add(KindFull, p.full(n))
+			p.add(p.full(n))
 		}
 		if full, known := fullIn(more.Report); known && full < fillsWithin &&
 			more.Report.GetGrowthSeconds() >= int64(growthKnown.Seconds()) {
-			one(KindFills, fmt.Sprintf("the disk of %s will be full in %s at the growth rate of the last %s",
-				name, humanize.Duration(full), humanize.Duration(time.Duration(more.Report.GetGrowthSeconds())*time.Second)),
-				"increase its disk size, or add nodes", false)
+			p.add(problem.DiskFills.On(n.ID, fmt.Sprintf("the disk of %s will be full in %s at the growth rate of the last %s",
+				name, humanize.Duration(full), humanize.Duration(time.Duration(more.Report.GetGrowthSeconds())*time.Second))))
 		}
 		if n.State == balancer.Draining {
 			text := name + " is drained"
 			if led := p.held[n.ID].leaders; led > 0 {
 				text = name + " is draining and still leads " + humanize.GroupedCount(led, "range")
 			}
-			one(KindDrained, text,
-				"run pontoon node undrain "+name+" to return it to service", false)
+			p.add(problem.NodeDrained.On(n.ID, text, "NODE", name))
 		}
 	}
 	if silent > nodesNamed {
-		p.add(
-			KindSilent,
-			&pontoonpb.Problem{
-				Text: fmt.Sprintf("%s more nodes are unreachable", humanize.Number(silent-nodesNamed)),
-			},
-		)
+		p.add(summary(problem.NodeSilent, humanize.Number(silent-nodesNamed)+" more nodes are unreachable"))
 	}
 }
 
@@ -424,27 +397,24 @@ func (p *problems) silent(n *balancer.Node, more *Node) {
 	if weak := p.held[n.ID].weakened; weak > 0 {
 		text += fmt.Sprintf(": %s under-replicated", humanize.GroupedCount(weak, "range"))
 	}
-	m := &pontoonpb.Problem{
-		Text: text, Remedy: "restart the node", Node: uint64(n.ID), RangesTotal: uint32(p.held[n.ID].weakened),
-	}
+	m := problem.NodeSilent.On(n.ID, text)
+	m.RangesTotal = uint32(p.held[n.ID].weakened)
 	if more.Report != nil { // otherwise it may have joined only a moment ago
 		m.SinceMs = more.Silent.Milliseconds()
 	}
 	p.explainUnreachable(m)
-	p.add(KindSilent, m)
+	p.add(m)
 }
 
 // margin adds the problem that no node failure is tolerated, unless the cluster is too small to tolerate one anyway.
 func (p *problems) margin() {
 	if p.of[lost].total == 0 && p.guarded.Nodes == 0 && !p.small {
 		remedy := p.replicasRemedy()
-		if remedy != waitRemedy && !p.Cluster.Settings.Paused[balancer.Repair] {
-			remedy += ", or add a node"
+		m := problem.NoMargin.New("no fault tolerance left: another node failure would lose quorum", problem.Restart, remedy)
+		if remedy == problem.NoMarginInRepair.Remedy || p.Cluster.Settings.Paused[balancer.Repair] {
+			m.Remedy = remedy // another node would not help
 		}
-		p.add(KindNoMargin, &pontoonpb.Problem{
-			Text:   "no fault tolerance left: another node failure would lose quorum",
-			Remedy: remedy,
-		})
+		p.add(m)
 	}
 }
 
@@ -462,14 +432,7 @@ func fullIn(r *pontoonpb.NodeReport) (d time.Duration, known bool) {
 	return time.Duration(seconds * float64(time.Second)), true
 }
 
-// rank returns the sort position of a problem kind.
-func rank(kind string) int {
-	return slices.Index([]string{
-		KindNoLeader, KindNoMajority, KindLeaderless, kindStalled, KindFull, KindCorrupt, KindSilent, KindExpected,
-		problem.KindNoSpace, kindStopped, kindMissing, KindLink, KindSlow, KindFewReplicas, KindBehind, KindNoMargin, kindRuleUnmet,
-		kindLearnerNoSpace, KindFills, KindDrained,
-	}, kind)
-}
-
 // byRank orders problems.
-func byRank(a, b *pontoonpb.Problem) int { return cmp.Compare(rank(a.Kind), rank(b.Kind)) }
+func byRank(a, b *pontoonpb.Problem) int {
+	return cmp.Compare(problem.Rank(a.Kind), problem.Rank(b.Kind))
+}

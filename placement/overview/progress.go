@@ -185,7 +185,7 @@ func (s *State) waitsFor(stalled bool) (out []string) {
 		}
 	}
 	if short := s.Work.Shortfall; short != nil {
-		add(short.String() + "; " + s.shortfallRemedy())
+		add(short.String() + "; " + s.shortfallKind().Remedy)
 	}
 	if copying := len(s.Plan.Arriving); copying > 0 && stalled {
 		add(humanize.GroupedCount(copying, "new replica") + " receiving data (movesPerNode limits how many at once)")

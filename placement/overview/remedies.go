@@ -9,11 +9,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-const (
-	waitRemedy   = "wait until all ranges have their replicas"
-	resumeRemedy = "repair is paused; run pontoon balance resume"
-)
-
 func isDown(n balancer.Node) bool { return !n.Live && n.State != balancer.Gone }
 
 // downRemedy says how to bring the unreachable nodes back. A restart does not help those that their peers refuse.
@@ -31,7 +26,7 @@ func (v *view) downRemedy() string {
 	}
 	switch len(refused) {
 	case 0:
-		return "restart the unreachable nodes"
+		return problem.Restart
 	case down:
 		return "follow the remedy for " + listed(refused)
 	}
@@ -40,8 +35,8 @@ func (v *view) downRemedy() string {
 
 // quorumRemedy says how to restore the ranges that have lost quorum. A recovery skips those whose nodes are reachable.
 func (v *view) quorumRemedy() string {
-	const freeSpace = "free disk space on the nodes that cannot catch up"
-	recovery := v.downRemedy() + " or, if they are permanently lost, run pontoon range recover"
+	freeSpace := problem.NoQuorumForSpace.Remedy
+	recovery := problem.NoQuorum.RemedyWith(problem.Restart, v.downRemedy())
 	switch {
 	case v.lostForSpace == 0:
 		return recovery
@@ -53,19 +48,17 @@ func (v *view) quorumRemedy() string {
 	return freeSpace
 }
 
-const withheldRemedy = "see pontoon rule list, and add or label nodes, or set the rule with --fallback"
-
 // repairRemedy says what an operator must do before under-replicated ranges can be repaired, or returns "".
 func (v *view) repairRemedy() string {
 	switch {
 	case v.Leader == 0 || v.of[few].total == 0:
 		return ""
 	case v.Cluster.Settings.Paused[balancer.Repair]:
-		return resumeRemedy
+		return problem.RepairPaused.Remedy
 	case v.withheld > 0:
-		return "placement rules exclude the nodes that could host the missing replicas; " + withheldRemedy
+		return problem.RepairExcluded.Remedy
 	case v.cannotGrow > 0:
-		return "no node can host the missing replicas; check pontoon node list for unreachable, drained or full nodes"
+		return problem.RepairNoHost.Remedy
 	}
 	return ""
 }
@@ -75,19 +68,21 @@ func (v *view) replicasRemedy() string {
 	if slices.ContainsFunc(v.Cluster.Nodes, isDown) {
 		return v.downRemedy()
 	}
-	return cmp.Or(v.repairRemedy(), waitRemedy)
+	return cmp.Or(v.repairRemedy(), problem.NoMarginInRepair.Remedy)
 }
 
 // applyOutageRemedy replaces the remedies of an outage that the identity check has caused.
 func applyOutageRemedy(all []*pontoonpb.Problem) {
-	outage := func(p *pontoonpb.Problem) bool { return p.Kind == KindNoMajority || p.Kind == KindNoLeader }
+	outage := func(p *pontoonpb.Problem) bool {
+		return p.Kind == problem.NoQuorum.Name || p.Kind == problem.NoLeader.Name
+	}
 	cause := slices.IndexFunc(all, func(p *pontoonpb.Problem) bool { return problem.OutageRemedy(p.Kind) != "" })
 	if cause < 0 || !slices.ContainsFunc(all, outage) {
 		return
 	}
 	remedy := problem.OutageRemedy(all[cause].Kind)
 	for _, p := range all {
-		if outage(p) || p.Kind == KindSilent || p.Kind == KindNoMargin || p.Kind == problem.KindOldDisk {
+		if outage(p) || p.Kind == problem.NodeSilent.Name || p.Kind == problem.NoMargin.Name || p.Kind == problem.OldDisk.Name {
 			p.Remedy, remedy = remedy, "see above"
 		}
 	}

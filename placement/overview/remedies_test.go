@@ -13,7 +13,7 @@ import (
 func TestNoRestartOfRefusedNode(t *testing.T) {
 	for rest, want := range map[string]string{"": "follow the remedy for n3", " silent=9s\nalone": "salvage --rewind"} {
 		s := parseState(t, "n1 zone=a\nn3 zone=c silent=9s\nrange 3 - max n1* n2 n3\nn2 zone=b"+rest)
-		found := []*pontoonpb.NodeProblem{{Kind: problem.KindOldDisk, Node: 3, Text: "it is refused", Remedy: "replace it"}}
+		found := []*pontoonpb.NodeProblem{{Kind: problem.OldDisk.Name, Node: 3, Text: "it is refused", Remedy: "replace it"}}
 		s.Nodes[0].Report.Problems = found
 		o := Make(s, nil)
 		AddReported(o, 1, found, s.name)
@@ -27,7 +27,7 @@ func TestNoRestartOfRefusedNode(t *testing.T) {
 func TestNoFindingsAboutRemovedMember(t *testing.T) {
 	for _, removed := range []bool{false, true} {
 		s := parseState(t, "n1\nn2\nn3 silent=9s\nn4\nrange 3 - max n1* n2 n4")
-		s.Nodes[0].Report.Problems = []*pontoonpb.NodeProblem{{Kind: problem.KindOldDisk, Node: 3, Text: "it is refused"}}
+		s.Nodes[0].Report.Problems = []*pontoonpb.NodeProblem{{Kind: problem.OldDisk.Name, Node: 3, Text: "it is refused"}}
 		if removed {
 			s.Cluster.Nodes[2].State = balancer.Gone
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -70,7 +71,7 @@ func AddReported(out *pontoonpb.OverviewResponse, self ids.NodeID, found []*pont
 	}
 	r.add(uint64(self), found, name)
 	Add(out, r.problems...)
-	AddWarnings(out, r.warnings)
+	addWarnings(out, r.warnings...)
 	applyOutageRemedy(out.Problems)
 	for _, n := range out.Nodes {
 		if n.GetStanding().GetNode().GetId() == uint64(self) {
@@ -81,8 +82,8 @@ func AddReported(out *pontoonpb.OverviewResponse, self ids.NodeID, found []*pont
 
 const allWell = "All is well."
 
-// AddWarnings appends warnings to an overview, and corrects its verdict.
-func AddWarnings(out *pontoonpb.OverviewResponse, warnings []*pontoonpb.Problem) {
+// addWarnings appends warnings to an overview, and corrects its verdict.
+func addWarnings(out *pontoonpb.OverviewResponse, warnings ...*pontoonpb.Problem) {
 	if out.Warnings = append(out.Warnings, warnings...); out.Verdict == allWell && len(out.Warnings) > 0 {
 		out.Verdict = "No problems, but " + humanize.GroupedCount(len(out.Warnings), "warning") + "."
 	}
@@ -113,8 +114,8 @@ func explainLink(m *pontoonpb.Problem, from, cause string) {
 	m.Text += fmt.Sprintf(" (%s: %s)", from, cause)
 	switch {
 	case strings.Contains(cause, "tls: "):
-		m.Remedy = "check the peer certificates, CA files and clocks of both nodes"
+		m.Remedy = problem.NodeFailsTLS.Remedy
 	case strings.Contains(cause, "refused: "):
-		m.Remedy = "resolve the cause of the rejection"
+		m.Remedy = problem.NodeRejected.Remedy
 	}
 }

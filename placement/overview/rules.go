@@ -5,17 +5,13 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
-
-// kindRuleUnmet is the kind of the problem that a placement rule cannot be met.
-const kindRuleUnmet = "rule-unmet"
-
-const ruleRemedy = "add or label nodes, or change the rule with pontoon rule set"
 
 // Rules returns the placement rules of a cluster, how far it complies with them, and what their keys tolerate.
 func Rules(c *balancer.Cluster) *pontoonpb.RuleReport {
@@ -63,7 +59,7 @@ func compliance(c *balancer.Cluster) *pontoonpb.RuleReport {
 		}
 		switch {
 		case s.Unmet != "":
-			m.State, m.Unmet = "cannot be met", s.Unmet+"; "+ruleRemedy
+			m.State, m.Unmet = "cannot be met", s.Unmet+"; "+problem.MeetRule
 		case s.Displaced > 0:
 			m.State = humanize.GroupedCount(s.Displaced, "range") + " waiting for an eligible node"
 		case s.Pending > 0:
@@ -177,8 +173,6 @@ func (p *problems) rules() {
 		return // which nodes are lost is unknown
 	}
 	for _, s := range balancer.UnmetRules(p.Cluster) {
-		p.add(kindRuleUnmet, &pontoonpb.Problem{
-			Text: fmt.Sprintf("the placement rule for %v cannot be met: %s", s.Rule, s.Unmet), Remedy: ruleRemedy,
-		})
+		p.add(problem.RuleUnmet.New(fmt.Sprintf("the placement rule for %v cannot be met: %s", s.Rule, s.Unmet)))
 	}
 }

@@ -3,19 +3,17 @@ package overview
 import (
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/internal/space"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// kindShortfall warns that a repair, a decommission, a rule or the replication factor is blocked by disk space.
-const kindShortfall = "replicas-do-not-fit"
-
-func (s *State) shortfallRemedy() string {
+func (s *State) shortfallKind() *problem.Kind {
 	if slices.ContainsFunc(s.Cluster.Nodes, leaving) {
-		return diskRemedy + "; pontoon node undrain cancels a decommission"
+		return problem.ShortfallLeaving
 	}
-	return diskRemedy
+	return problem.Shortfall
 }
 
 // lacksSpaceOutside reports whether a disk is nearly full in a failure domain that could relieve the fatal ones.
@@ -42,7 +40,7 @@ func Shortfall(now, then *balancer.Cluster) string {
 			return ""
 		}
 	}
-	return after.String() + "; " + diskRemedy
+	return after.String() + "; " + problem.MoreDisk
 }
 
 func shortfallOf(then *balancer.Cluster) *space.Shortfall {

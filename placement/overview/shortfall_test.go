@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 )
@@ -26,7 +27,7 @@ func TestBlockedDecommissionNamesShortfall(t *testing.T) {
 	s.Work = p.Work()
 	o := Make(s, nil)
 	for _, text := range []string{fmt.Sprint(o.Warnings), fmt.Sprint(o.Rebalancing.GetWaitsFor())} {
-		if !strings.Contains(text, lacking) || !strings.Contains(text, diskRemedy) || strings.Contains(text, "wait until") {
+		if !strings.Contains(text, lacking) || !strings.Contains(text, problem.MoreDisk) || strings.Contains(text, "wait until") {
 			t.Error(text)
 		}
 	}
@@ -35,7 +36,7 @@ func TestBlockedDecommissionNamesShortfall(t *testing.T) {
 // TestPreviewReportsOnlyNewShortfall: a rule that does not fit must not keep an operator from changing rules.
 func TestPreviewReportsOnlyNewShortfall(t *testing.T) {
 	c, four := tooSmall(t).Cluster, rule.NewSet(&rule.Rule{Replicas: 4})
-	if got := PreviewRules(c, four).Shortfall; !strings.Contains(got, lacking+"; "+diskRemedy) {
+	if got := PreviewRules(c, four).Shortfall; !strings.Contains(got, lacking+"; "+problem.MoreDisk) {
 		t.Errorf("the new rule has the shortfall %q", got)
 	}
 	c.Settings.Rules = four

@@ -6,15 +6,13 @@ import (
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
-
-// kindDomainFatal is the kind of the warning that quorum depends on one zone, or another failure domain.
-const kindDomainFatal = "failure-domain-not-tolerated"
 
 // FaultTolerance returns the failures that the cluster and the keys of each rule tolerate, given the replicas and the
 // live nodes.
@@ -171,9 +169,9 @@ func (v *view) domainWarnings() (out []*pontoonpb.Problem) {
 	}
 	for _, d := range v.guarded.Domains {
 		if len(d.Fatal) > 0 {
-			out = append(out, &pontoonpb.Problem{
-				Kind: kindDomainFatal, Text: "the loss of " + fatalText(d) + " would cost quorum", Remedy: v.domainRemedy(d),
-			})
+			warning := problem.DomainFatal.New("the loss of " + fatalText(d) + " would cost quorum")
+			warning.Remedy = v.domainRemedy(d)
+			out = append(out, warning)
 		}
 	}
 	return out
@@ -184,23 +182,23 @@ func (v *view) domainRemedy(d *pontoonpb.DomainTolerance) string {
 	case v.of[fewer].total > 0:
 		return v.replicasRemedy()
 	case len(d.Fatal)+len(d.Tolerated) < 3:
-		return fmt.Sprintf("add nodes in a third %s; to accept the risk, remove %[1]s from the spreadBy setting", d.Label)
+		return problem.DomainsTooFew.RemedyWith("LABEL", d.Label)
 	case v.domainsStaying(d.Label) < 3:
-		return fmt.Sprintf("add nodes in a third %s, or cancel the decommission with pontoon node undrain", d.Label)
+		return problem.DomainLeaving.RemedyWith("LABEL", d.Label)
 	case confining != nil:
-		return fmt.Sprintf("the rule for %v has no eligible node in a third %s: %s", confining, d.Label, ruleRemedy)
+		return problem.DomainExcluded.RemedyWith("PREFIX", confining.String(), "LABEL", d.Label)
 	case v.Work.Shortfall != nil || !v.Work.Active && v.lacksSpaceOutside(d):
-		return diskRemedy
+		return problem.MoreDisk
 	case v.of[few].total > 0:
 		return v.replicasRemedy()
 	case v.Listening:
-		return "wait until all nodes have reported to the new placement leader"
+		return problem.DomainUnreported.Remedy
 	case v.Work.Replicas > 0 || slices.ContainsFunc(v.Cluster.Ranges, replacesVoter):
-		return "wait until rebalancing has finished"
+		return problem.DomainMoving.Remedy
 	case slices.ContainsFunc(v.Cluster.Settings.Rules.All(), (*rule.Rule).Confines):
-		return fmt.Sprintf("pontoon rule list shows which keys depend on this %s: %s", d.Label, ruleRemedy)
+		return problem.DomainByRules.RemedyWith("LABEL", d.Label)
 	}
-	return fmt.Sprintf("add nodes outside this %s, or lower the replicas or placementReplicas setting", d.Label)
+	return problem.DomainFatal.RemedyWith("LABEL", d.Label)
 }
 
 // replacesVoter reports whether a range is in a joint configuration, in which it briefly tolerates less.

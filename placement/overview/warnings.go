@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/internal/space"
@@ -12,23 +13,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// The kinds of the warnings about disk usage.
-const (
-	kindNearlyFull   = "disk-nearly-full"
-	kindShortOfSpace = "disk-short-of-space"
-)
-
 func aboutDiskUsage(w *pontoonpb.Problem) bool {
-	return w.Kind == kindNearlyFull || w.Kind == kindShortOfSpace
+	return w.Kind == problem.DiskNearlyFull.Name || w.Kind == problem.DiskShort.Name
 }
-
-// kindUpgradeSpace warns of a node whose cost of deletion keeps an upgrade from being finished.
-const kindUpgradeSpace = "upgrade-needs-space"
-
-// kindDisplaced warns of replicas on nodes that their rule excludes.
-const kindDisplaced = "rule-displaced"
-
-const diskRemedy = "free disk space, increase the disk size or --quota-backend-bytes, or add nodes"
 
 // nearlyFullPercent leaves time to react before a node stops receiving replicas, by default at 90%.
 const nearlyFullPercent = 85
@@ -58,10 +45,8 @@ func (s *State) shortOfSpace(i int) bool {
 func (s *State) shortages() (out []*pontoonpb.Problem) {
 	for i := range s.Cluster.Nodes {
 		if n := &s.Cluster.Nodes[i]; s.shortOfSpace(i) {
-			out = append(out, &pontoonpb.Problem{
-				Kind: kindShortOfSpace, Node: uint64(n.ID), Remedy: diskRemedy,
-				Text: fmt.Sprintf("%s is short of disk space (%.0f%% used)%s", s.name(n.ID), 100*diskUsage(n), s.shedding(n)),
-			})
+			text := fmt.Sprintf("%s is short of disk space (%.0f%% used)%s", s.name(n.ID), 100*diskUsage(n), s.shedding(n))
+			out = append(out, problem.DiskShort.On(n.ID, text))
 		}
 	}
 	return out
@@ -76,10 +61,8 @@ func (s *State) upgradeShortages() (out []*pontoonpb.Problem) {
 		if missing == 0 || !counts(n) {
 			continue
 		}
-		out = append(out, &pontoonpb.Problem{
-			Kind: kindUpgradeSpace, Node: uint64(n.ID), Remedy: space.ReserveRemedy,
-			Text: fmt.Sprintf("the upgrade cannot be finished: %s %s", s.name(n.ID), space.LacksReserve(missing)),
-		})
+		text := fmt.Sprintf("the upgrade cannot be finished: %s %s", s.name(n.ID), space.LacksReserve(missing))
+		out = append(out, problem.UpgradeSpace.On(n.ID, text))
 	}
 	return out
 }
@@ -115,17 +98,15 @@ func (s *State) shedding(n *balancer.Node) (text string) {
 func (s *State) warnings() []*pontoonpb.Problem {
 	out := slices.Concat(s.shortages(), s.upgradeShortages(), s.fullQuotas())
 	if s.Plan != nil && s.Plan.Health.Displaced > 0 {
-		out = slices.Insert(out, 0, &pontoonpb.Problem{
-			Kind: kindDisplaced, RangesTotal: uint32(s.Plan.Health.Displaced),
-			Text: "placement rules are not met for " + humanize.GroupedCount(s.Plan.Health.Displaced, "range") +
-				": replicas are on excluded nodes, because eligible ones lack disk space, or are drained or unreachable",
-			Remedy: "bring these nodes back into service, or add an eligible node; see pontoon rule list",
-		})
+		displaced := problem.RuleDisplaced.New("placement rules are not met for " + humanize.GroupedCount(s.Plan.Health.Displaced, "range") +
+			": replicas are on excluded nodes, because eligible ones lack disk space, or are drained or unreachable")
+		displaced.RangesTotal = uint32(s.Plan.Health.Displaced)
+		out = slices.Insert(out, 0, displaced)
 	}
 	if short := s.Work.Shortfall; short != nil {
-		out = append(out, &pontoonpb.Problem{
-			Kind: kindShortfall, Text: short.String(), Remedy: s.shortfallRemedy(), RangesTotal: uint32(len(short.Ranges)),
-		})
+		shortfall := s.shortfallKind().New(short.String())
+		shortfall.RangesTotal = uint32(len(short.Ranges))
+		out = append(out, shortfall)
 	}
 	var disks []string
 	for i := range s.Cluster.Nodes {
@@ -139,18 +120,13 @@ func (s *State) warnings() []*pontoonpb.Problem {
 	if more := len(disks) - diskNamed; more > 0 {
 		disks = append(disks[:diskNamed], fmt.Sprintf("and %d more", more))
 	}
-	return append(out, &pontoonpb.Problem{
-		Kind: kindNearlyFull,
-		Text: fmt.Sprintf("disk nearly full: %s (above %.4g%%, a node receives no new replicas)",
-			strings.Join(disks, ", "), 100*(1-s.Cluster.Settings.Effective().FreeMin)),
-		Remedy: diskRemedy,
-	})
+	return append(out, problem.DiskNearlyFull.New(fmt.Sprintf("disk nearly full: %s (above %.4g%%, a node receives no new replicas)",
+		strings.Join(disks, ", "), 100*(1-s.Cluster.Settings.Effective().FreeMin))))
 }
 
 // full returns the problem of a full node, with the ranges that reject puts because of it.
 func (s *State) full(n *balancer.Node) *pontoonpb.Problem {
-	const grow = "increase its disk size or --quota-backend-bytes"
-	m, total := &pontoonpb.Problem{Node: uint64(n.ID)}, 0
+	m, total := problem.NodeFull.On(n.ID, ""), 0
 	for i := range s.Cluster.Ranges {
 		d := s.Cluster.Ranges[i].Desc
 		if _, ok := d.On(n.ID); !ok || d.ID == ids.PlacementRange {
@@ -161,12 +137,12 @@ func (s *State) full(n *balancer.Node) *pontoonpb.Problem {
 		}
 	}
 	if total == 0 {
-		m.Text, m.Remedy = s.name(n.ID)+" is full, but no range with data has a replica on it", "free disk space, or "+grow
+		m = problem.NodeFullWithoutData.On(n.ID, s.name(n.ID)+" is full, but no range with data has a replica on it")
+		m.Severe = false
 		return m
 	}
-	m.RangesTotal, m.Severe = uint32(total), true
+	m.RangesTotal = uint32(total)
 	m.Text = fmt.Sprintf("%s is full, so %s with a replica on it cannot accept more data: %s",
 		s.name(n.ID), humanize.GroupedCount(total, "range"), some(m.Ranges, total)) + s.shedding(n)
-	m.Remedy = "delete unneeded keys (see pontoon keys du) and then compact, or " + grow
 	return m
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -167,7 +168,7 @@ func TestDisplacedWarning(t *testing.T) {
 		s.Cluster.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"zone=a"}})
 		s.Plan = balancer.MakePlan(s.Cluster)
 		o := Make(s, nil)
-		if got := slices.ContainsFunc(o.Warnings, func(p *pontoonpb.Problem) bool { return p.Kind == kindDisplaced }); got != tc.warns {
+		if got := slices.ContainsFunc(o.Warnings, func(p *pontoonpb.Problem) bool { return p.Kind == problem.RuleDisplaced.Name }); got != tc.warns {
 			t.Errorf("%+v: warnings %v", tc, o.Warnings)
 		}
 		if got := Rules(s.Cluster).Rules[0].State; got != tc.state {

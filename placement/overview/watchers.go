@@ -4,11 +4,9 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
-
-const kindStalled = "watch-stalled"
 
 // stalledWatchers reports watchers that get no events because one of their ranges is unavailable. Events are delivered in
 // revision order, so that range also holds back those of healthy ranges, and the client sees no error.
@@ -17,10 +15,8 @@ func (p *problems) stalledWatchers() {
 	if r.StalledWatchers == 0 {
 		return
 	}
-	p.add(kindStalled, &pontoonpb.Problem{
-		Text: fmt.Sprintf("%s stalled for up to %s, waiting for an unavailable range",
-			humanize.GroupedCount(int(r.StalledWatchers), "watcher"), humanize.Duration(time.Duration(r.StalledMs)*time.Millisecond)),
-		Remedy:  "restore the range's quorum or the link to its leader, and the watchers resume without losing events",
-		SinceMs: r.StalledMs, Severe: true,
-	})
+	m := problem.WatchStalled.New(fmt.Sprintf("%s stalled for up to %s, waiting for an unavailable range",
+		humanize.GroupedCount(int(r.StalledWatchers), "watcher"), humanize.Duration(time.Duration(r.StalledMs)*time.Millisecond)))
+	m.SinceMs = r.StalledMs
+	p.add(m)
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -30,14 +31,14 @@ func listed(names []string) string { return english.WordSeries(names, "and") }
 // impactAfter has, by kind, the words in a problem's text that introduce what it affects. The impact is no field of
 // pontoonpb.Problem because it names keys, which a node of 0.4.0 would forward to viewers unredacted.
 var impactAfter = map[string]string{
-	KindNoLeader: ": ", KindNoMajority: ": ", KindLeaderless: ": ", KindSilent: ": ", KindNoMargin: ": ", KindLink: ": ",
-	KindFull: ", so ", KindSlow: "; ",
+	problem.NoLeader.Name: ": ", problem.NoQuorum.Name: ": ", problem.Leaderless.Name: ": ", problem.NodeSilent.Name: ": ", problem.NoMargin.Name: ": ", problem.LinkBroken.Name: ": ",
+	problem.NodeFull.Name: ", so ", problem.NodeSlow.Name: "; ",
 }
 
 // Parts splits a problem's text into what happened, why, and what it affects. The last two may be empty.
 func Parts(p *pontoonpb.Problem) (what, cause, impact string) {
 	what = p.Text
-	if p.Kind == KindSilent || p.Kind == KindLink || p.Kind == KindExpected { // see explainLink
+	if p.Kind == problem.NodeSilent.Name || p.Kind == problem.LinkBroken.Name || p.Kind == problem.NodeNotStarted.Name { // see explainLink
 		what, cause, _ = strings.Cut(what, " (")
 		cause = strings.TrimSuffix(cause, ")")
 	}

@@ -4,13 +4,11 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
-
-// kindPreferredZone is the kind of the advice about a preferred zone that cannot have the sequencer.
-const kindPreferredZone = "preferred-zone-unusable"
 
 // zoneAdvice says if the sequencer cannot move to the preferred zone.
 func zoneAdvice(c *balancer.Cluster) []*pontoonpb.Problem {
@@ -31,17 +29,14 @@ func zoneAdvice(c *balancer.Cluster) []*pontoonpb.Problem {
 		}
 	}
 	name, value := c.Settings.PreferredLabel()
-	advice := &pontoonpb.Problem{Kind: kindPreferredZone}
+	var advice *pontoonpb.Problem
 	switch {
 	case !labeled:
-		advice.Text = fmt.Sprintf("preferredZone has no effect: no node has the label %s=%s", name, value)
-		advice.Remedy = "start nodes with this label, or change it with `pontoon balance settings preferredZone=`"
+		advice = problem.ZoneUnlabeled.New(fmt.Sprintf("preferredZone has no effect: no node has the label %s=%s", name, value))
 	case !healthy:
-		advice.Text = fmt.Sprintf("no node in the preferred zone %s=%s can lead", name, value)
-		advice.Remedy = "check `pontoon node list` for unreachable, drained or slow nodes and for learners"
+		advice = problem.ZoneUnhealthy.New(fmt.Sprintf("no node in the preferred zone %s=%s can lead", name, value))
 	case !votes && placement >= 0:
-		advice.Text = fmt.Sprintf("no healthy node in the preferred zone %s=%s has a placement replica", name, value)
-		advice.Remedy = "move the sequencer to one of them with `etcdctl move-leader`"
+		advice = problem.ZoneNoVoter.New(fmt.Sprintf("no healthy node in the preferred zone %s=%s has a placement replica", name, value))
 	default:
 		return nil
 	}

@@ -707,15 +707,18 @@ func (x *LeaderState) GetText() string {
 
 // Problem is something that an operator has to know of.
 type Problem struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`     // a sentence without a full stop
-	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`     // the same for all problems of a kind, such as "node-silent"
-	Remedy        string                 `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"` // what to do about it; empty: the cluster repairs it
-	Node          uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`
-	Ranges        []uint64               `protobuf:"varint,5,rep,packed,name=ranges,proto3" json:"ranges,omitempty"` // some of them
-	RangesTotal   uint32                 `protobuf:"varint,6,opt,name=ranges_total,json=rangesTotal,proto3" json:"ranges_total,omitempty"`
-	SinceMs       int64                  `protobuf:"varint,7,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"` // it lasts for so long; 0: unknown
-	Severe        bool                   `protobuf:"varint,8,opt,name=severe,proto3" json:"severe,omitempty"`                  // clients notice it
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Text        string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`     // a sentence without a full stop
+	Kind        string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`     // the same for all problems of a kind, such as "node-silent"
+	Remedy      string                 `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"` // what to do about it; empty: the cluster repairs it
+	Node        uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`
+	Ranges      []uint64               `protobuf:"varint,5,rep,packed,name=ranges,proto3" json:"ranges,omitempty"` // some of them
+	RangesTotal uint32                 `protobuf:"varint,6,opt,name=ranges_total,json=rangesTotal,proto3" json:"ranges_total,omitempty"`
+	SinceMs     int64                  `protobuf:"varint,7,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"` // it lasts for so long; 0: unknown
+	Severe      bool                   `protobuf:"varint,8,opt,name=severe,proto3" json:"severe,omitempty"`                  // clients notice it
+	// These two are passed on only in NodeProblem. Either makes a drain fail.
+	BlocksRestart bool `protobuf:"varint,9,opt,name=blocks_restart,json=blocksRestart,proto3" json:"blocks_restart,omitempty"` // the node would not serve again after a restart
+	BlocksPeers   bool `protobuf:"varint,10,opt,name=blocks_peers,json=blocksPeers,proto3" json:"blocks_peers,omitempty"`      // a restarted peer could not connect to the node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -802,6 +805,20 @@ func (x *Problem) GetSinceMs() int64 {
 func (x *Problem) GetSevere() bool {
 	if x != nil {
 		return x.Severe
+	}
+	return false
+}
+
+func (x *Problem) GetBlocksRestart() bool {
+	if x != nil {
+		return x.BlocksRestart
+	}
+	return false
+}
+
+func (x *Problem) GetBlocksPeers() bool {
+	if x != nil {
+		return x.BlocksPeers
 	}
 	return false
 }
@@ -1789,7 +1806,7 @@ const file_overview_proto_rawDesc = "" +
 	"\x06spread\x18\x01 \x01(\bR\x06spread\x12\x1c\n" +
 	"\tautomatic\x18\x02 \x01(\bR\tautomatic\x12\x10\n" +
 	"\x03why\x18\x03 \x01(\tR\x03why\x12\x12\n" +
-	"\x04text\x18\x04 \x01(\tR\x04text\"\xcb\x01\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\"\x95\x02\n" +
 	"\aProblem\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
@@ -1798,7 +1815,10 @@ const file_overview_proto_rawDesc = "" +
 	"\x06ranges\x18\x05 \x03(\x04R\x06ranges\x12!\n" +
 	"\franges_total\x18\x06 \x01(\rR\vrangesTotal\x12\x19\n" +
 	"\bsince_ms\x18\a \x01(\x03R\asinceMs\x12\x16\n" +
-	"\x06severe\x18\b \x01(\bR\x06severe\"`\n" +
+	"\x06severe\x18\b \x01(\bR\x06severe\x12%\n" +
+	"\x0eblocks_restart\x18\t \x01(\bR\rblocksRestart\x12!\n" +
+	"\fblocks_peers\x18\n" +
+	" \x01(\bR\vblocksPeers\"`\n" +
 	"\x06Coming\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x13\n" +
 	"\x05in_ms\x18\x02 \x01(\x03R\x04inMs\x12\x19\n" +

@@ -3142,7 +3142,7 @@ func (x *WriteSample) GetWrites() uint64 {
 	return 0
 }
 
-// NodeProblem is lasting trouble that a node has found itself.
+// NodeProblem is how a report encodes a Problem that its node has found itself.
 type NodeProblem struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`

@@ -12,13 +12,11 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
-
-// KindBehind is the problem of an adoption that needs an operator. Its text and remedy name the adoption.
-const KindBehind = "adoption-behind"
 
 const (
 	pollInterval = 5 * time.Second
@@ -96,10 +94,10 @@ func (m *Monitor) last() []adopt.Record {
 	return m.records
 }
 
-func (m *Monitor) problems() (all []problem.Problem) {
+func (m *Monitor) problems() (all []*pontoonpb.Problem) {
 	for _, r := range m.last() {
 		if text, remedy := r.Trouble(m.Now()); text != "" && len(all) < problemsMax {
-			all = append(all, problem.Problem{Kind: KindBehind, Text: "adoption " + r.Name + ": " + text, Remedy: remedy})
+			all = append(all, problem.AdoptionBehind.New("adoption "+r.Name+": "+text, "STEPS", remedy))
 		}
 	}
 	return all

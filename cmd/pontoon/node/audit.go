@@ -32,10 +32,7 @@ func (n *Node) openAudit() {
 		Logger: n.log, Registerer: c.Registerer,
 	})
 	n.net.Handle(transport.MethodAuditFiles, auditHandover{n}.handle)
-	n.problems.WatchError(n.audit.CopyErr, problem.Problem{
-		Kind: kindAudit, Text: "audit records do not reach stdout", Warning: true,
-		Remedy: "check the log collector that reads the node's output; the audit files are not affected",
-	})
+	n.problems.WatchError(n.audit.CopyErr, problem.AuditOutputBlocked, "audit records do not reach stdout")
 }
 
 // leaseExpired records the end of a lease that no client has revoked.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
@@ -82,7 +83,7 @@ func stuckHandover(t *testing.T, broken func(name string) bool) (o *operated, le
 	o.setState(uint64(leaving.n.ID()), pontoonpb.NodeState_NODE_LEAVING)
 	o.await("the warning", 2*time.Minute, func() bool {
 		warnings := checked(o.admin().Overview(o.ctx, &pontoonpb.OverviewRequest{})).Warnings
-		return slices.ContainsFunc(warnings, func(p *pontoonpb.Problem) bool { return p.Kind == kindHandover })
+		return slices.ContainsFunc(warnings, func(p *pontoonpb.Problem) bool { return p.Kind == problem.AuditHandover.Name })
 	})
 	return o, leaving
 }

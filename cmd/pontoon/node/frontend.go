@@ -24,7 +24,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
-	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/internal/revision/decider"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
@@ -231,7 +230,7 @@ func (f *frontend) newServices() (*api.Services, error) {
 	if err := f.openAdoptions(); err != nil {
 		return nil, err
 	}
-	n.problems.Watch(func() []problem.Problem { return tenantProblems(n) })
+	n.problems.Watch(func() []*pontoonpb.Problem { return tenantProblems(n) })
 	return api.New(api.Config{
 		ClusterID: n.id.ClusterID, Node: n.id.Node,
 		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes), MaxKeyBytes: int(c.MaxKeyBytes)},

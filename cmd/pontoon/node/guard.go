@@ -13,6 +13,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
@@ -21,14 +23,10 @@ import (
 // the copy of a running member. The data is kept, and later starts fail too.
 var ErrRolledBack = identity.ErrRolledBack
 
-const (
-	replaceRemedy = "attach the member's newest disk, or replace the member: `etcdctl member remove`, `etcdctl member add`, " +
-		"and a start with an empty --data-dir"
-	// refusedRemedy is for the refused node, which cannot ask the cluster which case applies.
-	refusedRemedy = "if the member runs elsewhere, delete this copy. If the cluster works without it, " + replaceRemedy +
-		". If the cluster has continued from this directory, stop the member that refuses it, start this node again, and " +
-		"follow its log. Otherwise, as after a restore of volume snapshots, " + problem.SalvageRemedy
-)
+// refusedRemedy is for the refused node, which cannot ask the cluster which case applies.
+const refusedRemedy = "if the member runs elsewhere, delete this copy. If the cluster works without it, " + problem.Replace +
+	". If the cluster has continued from this directory, stop the member that refuses it, start this node again, and " +
+	"follow its log. Otherwise, as after a restore of volume snapshots, " + problem.Salvage
 
 // openGuard starts the identity check of this process.
 func openGuard(n *Node) (err error) {
@@ -65,32 +63,28 @@ func namesOldAddress(c *Config, old []string) bool {
 	return membership.SharesURL(hostsOf(old), hostsOf(strings.Split(c.MovedFrom, ",")))
 }
 
-func (r *registrar) identityProblems() (out []problem.Problem) {
+func (r *registrar) identityProblems() (out []*pontoonpb.Problem) {
 	n := r.n
 	for peer, conflict := range n.guard.Conflicts() {
-		var p problem.Problem
+		var p *pontoonpb.Problem
 		switch conflict {
 		case identity.PeerBehind:
-			p = problem.Problem{Kind: problem.KindOldDisk, Node: peer, Remedy: replaceRemedy,
-				Text: "it was started on an old copy of its data directory, and is refused"}
+			p = problem.OldDisk.On(peer, "it was started on an old copy of its data directory, and is refused")
 			if !n.client.Served() {
-				p.Remedy = problem.OutageRemedy(problem.KindOldDisk)
+				p.Remedy = problem.OldDiskOutage.Remedy
 			}
 		case identity.Forked:
-			p = problem.Problem{Kind: problem.KindForked, Node: peer, Remedy: problem.ForkRemedy, Severe: true,
-				Text: "the cluster has continued from an old copy of its data directory, and may lack writes that " + n.id.Name + " has"}
+			p = problem.Forked.On(peer,
+				"the cluster has continued from an old copy of its data directory, and may lack writes that "+n.id.Name+" has")
 		case identity.SelfBehind:
-			p = problem.Problem{Kind: problem.KindForked, Remedy: problem.ForkRemedy, Severe: true, BlocksRestart: true,
-				Text: "it runs on an old copy of its data directory, and " + n.nameOf(peer) + " refuses it; acknowledged writes may be missing"}
+			p = problem.Forked.New(
+				"it runs on an old copy of its data directory, and " + n.nameOf(peer) + " refuses it; acknowledged writes may be missing")
+			p.BlocksRestart = true
 		case identity.Awaited:
 			name := n.nameOf(peer)
-			p = problem.Problem{Kind: problem.KindAwaited,
-				Text: "it waits for " + name + ", which has refused its data directory as an old copy",
-				Remedy: replaceRemedy + ". Or give up the writes that only " + name + " has: keep it stopped, and on another node run " +
-					"`pontoon node decommission " + name + " --lost`, or `pontoon range recover` if there is no quorum"}
+			p = problem.RefusalPending.New("it waits for "+name+", which has refused its data directory as an old copy", "PEER", name)
 		case identity.Unadmitted:
-			p = problem.Problem{Kind: problem.KindNewAddress, Node: peer, Remedy: problem.MoveRemedy,
-				Text: "it has a new peer address, and does not vote until the other nodes have admitted that"}
+			p = problem.NewAddress.On(peer, "it has a new peer address, and does not vote until the other nodes have admitted that")
 			if peer == n.id.Node {
 				p.Node, p.Remedy = 0, p.Remedy+"; "+n.id.Name+" needs --moved-from="+r.left[0]
 				if n.cfg.MovedFrom != "" {
@@ -106,9 +100,9 @@ func (r *registrar) identityProblems() (out []problem.Problem) {
 // recoveryObstacle says why a range recovery is the wrong tool, or returns "".
 func (r *registrar) recoveryObstacle() string {
 	for _, p := range r.identityProblems() {
-		if p.Kind != problem.KindForked && p.Kind != problem.KindAwaited { // the side that is kept may need a recovery
+		if p.Kind != problem.Forked.Name && p.Kind != problem.RefusalPending.Name { // the side that is kept may need a recovery
 			return fmt.Sprintf("%s: %s; %s. To give up that member instead, stop it and restart %s",
-				r.n.nameOf(cmp.Or(p.Node, r.n.id.Node)), p.Text, problem.OutageRemedy(p.Kind), r.n.id.Name)
+				r.n.nameOf(cmp.Or(ids.NodeID(p.Node), r.n.id.Node)), p.Text, problem.OutageRemedy(p.Kind), r.n.id.Name)
 		}
 	}
 	return ""
@@ -135,7 +129,7 @@ func (r *registrar) awaitIdentity(ctx context.Context) bool {
 func (r *registrar) logIdentityProblems() bool {
 	n, problems := r.n, r.identityProblems()
 	for _, p := range problems {
-		n.log.Warn("a member has not passed the identity check", zap.String("member", n.nameOf(cmp.Or(p.Node, n.id.Node))),
+		n.log.Warn("a member has not passed the identity check", zap.String("member", n.nameOf(cmp.Or(ids.NodeID(p.Node), n.id.Node))),
 			zap.String("detail", p.Text), zap.String("remedy", p.Remedy))
 	}
 	return len(problems) > 0

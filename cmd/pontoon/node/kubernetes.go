@@ -10,17 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-const (
-	kindUnpublished   = "members-unpublished"
-	unpublishedHeader = "pontoon-publishing-disabled"
-)
-
-var unpublished = problem.Problem{
-	Kind: kindUnpublished, Warning: true,
-	Text: "failed to tell Kubernetes which pods hold replicas, which can block joins and scale-in",
-	Remedy: "let the pods reach the Kubernetes API with the chart's Role, or set the chart's value publishMembers.enabled to false " +
-		"and delete the pods that wait to join",
-}
+const unpublishedHeader = "pontoon-publishing-disabled"
 
 // newPublisher returns nil unless the node publishes the members. A node that cannot do so still serves.
 func newPublisher(n *Node) *kube.Publisher {
@@ -28,7 +18,8 @@ func newPublisher(n *Node) *kube.Publisher {
 		return nil
 	}
 	p := kube.NewPublisher(kube.InCluster(kube.AccountDir), n.cfg.PublishMembers, n.client)
-	n.problems.WatchError(p.Err, unpublished)
+	n.problems.WatchError(p.Err, problem.MembersUnpublished,
+		"failed to tell Kubernetes which pods hold replicas, which can block joins and scale-in")
 	return p
 }
 

@@ -19,14 +19,12 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
 
-const (
-	kindUnreached = "address-unreached"
-	// recheckInterval is the pause between two checks of an address that no peer has reached.
-	recheckInterval = 2 * time.Second
-)
+// recheckInterval is the pause between two checks of an address that no peer has reached.
+const recheckInterval = 2 * time.Second
 
 // addressChange is what a process knows about its new peer URLs.
 type addressChange struct {
@@ -234,18 +232,19 @@ func (r *registrar) saveIdentity(ctx context.Context, urls, pending []string) er
 }
 
 // addressProblems names the new URLs at which no peer has reached this node.
-func (r *registrar) addressProblems() (out []problem.Problem) {
+func (r *registrar) addressProblems() (out []*pontoonpb.Problem) {
 	listed := r.listedURLs()
 	_, pending := r.change.choose(listed)
 	for _, url := range r.change.unreached(listed) {
-		p, failure := problem.Problem{Kind: kindUnreached, Warning: true}, r.change.failure(url)
+		var p *pontoonpb.Problem
+		failure := r.change.failure(url)
 		switch {
 		case slices.Contains(pending, url):
-			p.Text = "it stays registered at " + strings.Join(listed, ",") + " until a peer has reached it at its new address " + url
-			p.Remedy = "make that address lead to the node, or correct its --initial-advertise-peer-urls and restart it"
+			p = problem.AddressUnreached.New(
+				"it stays registered at " + strings.Join(listed, ",") + " until a peer has reached it at its new address " + url)
 		case failure != nil:
-			p.Text = "no peer has reached it at its registered address " + url + ", which they need for their next connection"
-			p.Remedy = "restart the node so that it listens there, or correct the address with `etcdctl member update`"
+			p = problem.AddressRegistered.New(
+				"no peer has reached it at its registered address " + url + ", which they need for their next connection")
 		default:
 			continue
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/api"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -46,12 +47,12 @@ func TestOverviewOfDeadNodes(t *testing.T) {
 			time.Sleep(4 * time.Second)
 			o := look()
 			if !slices.ContainsFunc(o.Problems, func(p *pontoonpb.Problem) bool {
-				return p.Kind == overview.KindSilent && p.Node == uint64(dead.ID())
+				return p.Kind == problem.NodeSilent.Name && p.Node == uint64(dead.ID())
 			}) {
 				t.Errorf("node %d is dead, and it is no problem: %v", i+1, o.Problems)
 			}
 			if alone := o.Leader == 0; alone != (i == 1) ||
-				alone && (o.Problems[0].Kind != overview.KindNoLeader || len(o.Errors) == 0) {
+				alone && (o.Problems[0].Kind != problem.NoLeader.Name || len(o.Errors) == 0) {
 				t.Errorf("after %d dead nodes %d leads: %v, %v", i+1, o.Leader, o.Problems, o.Errors)
 			}
 		}

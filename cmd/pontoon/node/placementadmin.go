@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cluster/nodechange"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -199,20 +200,15 @@ func (s placementAdmin) addSettings(ctx context.Context, out *pontoonpb.Overview
 	overview.Add(out, settingcheck.Problems(settings)...)
 	targets, now := job.Targets(settings), s.n.wall.Now()
 	overview.Add(out, backupProblems(targets, now)...)
-	overview.AddWarnings(out, slices.Concat(misdatedBackups(targets, now), stoppedSchedules(settings)))
+	overview.Add(out, slices.Concat(misdatedBackups(targets, now), stoppedSchedules(settings))...)
 	out.Backups = backupOverview(targets, now)
 }
 
-// stoppedSchedules warns of the schedules that a restore has stopped. They are not problems, because a restore waits for a healthy
-// status before it schedules backups.
+// stoppedSchedules warns of the schedules that a restore has stopped.
 func stoppedSchedules(settings map[string][]byte) (out []*pontoonpb.Problem) {
 	for _, t := range job.Stopped(settings) {
-		out = append(out, &pontoonpb.Problem{
-			Kind: overview.KindBackupStopped,
-			Text: fmt.Sprintf("a restore has stopped the backups to %s, which belongs to the original cluster", t.Location),
-			Remedy: "schedule backups to a new location with pontoon backup schedule NEW-LOCATION, " +
-				"or remove this schedule with pontoon backup schedule LOCATION --off",
-		})
+		text := fmt.Sprintf("a restore has stopped the backups to %s, which belongs to the original cluster", t.Location)
+		out = append(out, problem.BackupStopped.New(text))
 	}
 	return out
 }
@@ -251,38 +247,27 @@ func backupOverview(all []*job.Target, now time.Time) *pontoonpb.BackupOverview 
 }
 
 func backupProblems(all []*job.Target, now time.Time) (out []*pontoonpb.Problem) {
-	for _, t := range job.Scheduled(all) {
-		p := &pontoonpb.Problem{SinceMs: t.Late(now).Milliseconds()}
-		switch {
-		case t.Status.Error != "":
-			p.Kind = overview.KindBackupFailed
-			p.Text = fmt.Sprintf("backups to %s fail: %s", t.Location, t.Status.Error)
-			p.Remedy = "fix the cause and wait for the retry, or remove the schedule with pontoon backup schedule LOCATION --off"
-		case t.Overdue(now):
-			p.Kind = overview.KindBackupOverdue
-			p.Text = fmt.Sprintf("the backup to %s is overdue by %v", t.Location, t.Late(now).Round(time.Second))
-			p.Remedy = "check that all nodes can write to the location, and the log of the sequencer's node"
-		default:
-			continue
-		}
+	add := func(kind *problem.Kind, since time.Duration, format string, args ...any) {
+		p := kind.New(fmt.Sprintf(format, args...))
+		p.SinceMs = max(since, 0).Milliseconds()
 		out = append(out, p)
+	}
+	for _, t := range job.Scheduled(all) {
+		switch late := t.Late(now); {
+		case t.Status.Error != "":
+			add(problem.BackupFailed, late, "backups to %s fail: %s", t.Location, t.Status.Error)
+		case t.Overdue(now):
+			add(problem.BackupOverdue, late, "the backup to %s is overdue by %v", t.Location, late.Round(time.Second))
+		}
 	}
 	for _, t := range all {
 		alreadyFails := t.Schedule != nil && t.Status.Error != ""
 		if l := t.OpenLoss(now); l != nil && !alreadyFails {
-			out = append(out, &pontoonpb.Problem{
-				Kind: overview.KindBackupFailed, SinceMs: max(now.Sub(l.Noticed), 0).Milliseconds(),
-				Text:   fmt.Sprintf("%s has lost backups, including that of revision %d", t.Location, l.Revision),
-				Remedy: "find out what removed them; " + job.LossRemedy,
-			})
+			add(problem.BackupsLost, now.Sub(l.Noticed), "%s has lost backups, including that of revision %d", t.Location, l.Revision)
 		}
 		age := now.Sub(t.Status.Incomplete.Time)
 		if t.Schedule == nil && t.Status.Error != "" && age < incompleteShown {
-			out = append(out, &pontoonpb.Problem{
-				Kind: overview.KindBackupFailed, SinceMs: max(age, 0).Milliseconds(),
-				Text:   fmt.Sprintf("the last backup to %s failed: %s", t.Location, t.Status.Error),
-				Remedy: "run pontoon backup create again once all ranges have quorum",
-			})
+			add(problem.BackupIncomplete, age, "the last backup to %s failed: %s", t.Location, t.Status.Error)
 		}
 	}
 	return out

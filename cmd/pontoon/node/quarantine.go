@@ -23,15 +23,10 @@ const (
 	handOverWithin = 2 * time.Second
 )
 
-const (
-	kindCorruptReplica = "replica-unreadable"
-	kindCorruptTable   = "table-corrupt"
-)
-
 // runQuarantine has quarantined replicas removed, so that they are replaced. The check that finds an inconsistent one does
 // so too, but it may fail or be interrupted, and it does not know of the ranges that the replica splits into.
 func (n *Node) runQuarantine(ctx context.Context) {
-	n.problems.Watch(func() []problem.Problem { return damageProblems(n) })
+	n.problems.Watch(func() []*pontoonpb.Problem { return damageProblems(n) })
 	for rest := quarantineEvery; ; {
 		select {
 		case <-ctx.Done():
@@ -51,15 +46,12 @@ func (n *Node) runQuarantine(ctx context.Context) {
 }
 
 // damageProblems reports the replicas that await repair. A warning remains afterwards, because a repair takes only seconds.
-func damageProblems(n *Node) []problem.Problem {
+func damageProblems(n *Node) []*pontoonpb.Problem {
 	files := n.data.Damage.Files()
 	if len(files) == 0 {
 		return nil
 	}
-	found := []problem.Problem{{
-		Kind: kindCorruptTable, Warning: true, Text: "found a corrupt block in " + strings.Join(files, ", "),
-		Remedy: "check the disk, and replace the node if it happens again",
-	}}
+	found := []*pontoonpb.Problem{problem.TableCorrupt.New("found a corrupt block in " + strings.Join(files, ", "))}
 	var ranges []ids.RangeID
 	for _, d := range n.ranges.Quarantined() {
 		if n.data.Damage.Affects(d.Span) {
@@ -69,11 +61,8 @@ func damageProblems(n *Node) []problem.Problem {
 	if len(ranges) == 0 {
 		return found
 	}
-	return append(found, problem.Problem{
-		Kind:   kindCorruptReplica,
-		Text:   fmt.Sprintf("the replica of range %d is corrupt and serves nothing (%d in total on this node)", slices.Min(ranges), len(ranges)),
-		Remedy: "it is replaced automatically if an intact replica is reachable; if this lasts, see the node's log",
-	})
+	text := fmt.Sprintf("the replica of range %d is corrupt and serves nothing (%d in total on this node)", slices.Min(ranges), len(ranges))
+	return append(found, problem.ReplicaUnreadable.New(text))
 }
 
 func removeQuarantined(ctx context.Context, n *Node, local *ids.Descriptor) error {

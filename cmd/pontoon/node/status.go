@@ -15,83 +15,44 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-const (
-	kindUnresponsive  = "placement-leader-unresponsive"
-	kindStorage       = "storage-failing"
-	kindDeletionSpace = "deletion-needs-space"
-	kindRetained      = "deleted-files-retained"
-	kindAudit         = "audit-stopped"
-	kindHandover      = "audit-handover-failing"
-	kindLog           = "log-blocked"
-	kindConnections   = "connections-exhausted"
-	kindMemory        = "memory-exhausted"
-	kindStalling      = "link-stalling"
-)
-
 // watchProblems reports the failures that a node survives, and checks its TLS files until it stops.
 func watchProblems(n *Node) {
 	for _, e := range []*storage.Engine{n.data, n.placementEngine} {
-		n.problems.WatchError(e.Failures.Err, problem.Problem{
-			Kind: kindStorage, Text: "the storage engine's background work keeps failing",
-			Remedy: "check the disk, its free space, and the permissions of --data-dir",
-		})
+		n.problems.WatchError(e.Failures.Err, problem.StorageFailing, "the storage engine's background work keeps failing")
 	}
-	n.problems.Watch(func() []problem.Problem { return spaceProblems(n.data) })
-	n.problems.WatchError(n.audit.Err, problem.Problem{
-		Kind: kindAudit, Text: "the last audit records were lost", Warning: true,
-		Remedy: "make " + n.cfg.AuditDir() + " writable; the next record clears this warning",
-	})
-	n.problems.WatchError(n.placement.RetirementErr, problem.Problem{
-		Kind: kindHandover, Text: "a decommission waits, because its audit files could not be copied", Warning: true,
-		Remedy: "start the leaving node if it is down; if all other disks are full, free some space or add a node; " +
-			"or give up the records: stop the leaving node, and decommission it with --lost",
-	})
-	n.problems.WatchError(n.memory.Shortage, problem.Problem{
-		Kind: kindMemory, Text: "requests are being refused for lack of memory", Warning: true,
-		Remedy: "find the client with `pontoon debug memory`, or raise --memory-limit",
-	})
+	n.problems.Watch(func() []*pontoonpb.Problem { return spaceProblems(n.data) })
+	n.problems.WatchError(n.audit.Err, problem.AuditStopped, "the last audit records were lost", "DIRECTORY", n.cfg.AuditDir())
+	n.problems.WatchError(n.placement.RetirementErr, problem.AuditHandover,
+		"a decommission waits, because its audit files could not be copied")
+	n.problems.WatchError(n.memory.Shortage, problem.MemoryExhausted, "requests are being refused for lack of memory")
 	if n.cfg.Lines != nil {
-		n.problems.WatchError(n.cfg.Lines.Err, problem.Problem{
-			Kind: kindLog, Text: "failed to write the log", Warning: true,
-			Remedy: "check the program that reads it, or the disk of --log-outputs",
-		})
+		n.problems.WatchError(n.cfg.Lines.Err, problem.LogBlocked, "failed to write the log")
 	}
 	n.spawn(func(ctx context.Context) { n.trust.runCertificates(ctx, &n.problems) })
 }
 
 // spaceProblems returns what would keep an engine from freeing disk space.
-func spaceProblems(e *storage.Engine) (found []problem.Problem) {
+func spaceProblems(e *storage.Engine) (found []*pontoonpb.Problem) {
 	if lacks := e.Deletion.LacksBytes(); lacks > 0 {
-		found = append(found, problem.Problem{
-			Kind: kindDeletionSpace, Text: "deleting all of its keys at once could fill its disk", Warning: true,
-			Remedy: "free " + humanize.Bytes(uint64(lacks)) + " on the disk first, or delete in small parts and compact after each",
-		})
+		size := humanize.Bytes(uint64(lacks))
+		found = append(found, problem.DeletionSpace.New("deleting all of its keys at once could fill its disk", "SIZE", size))
 	}
 	if e.FilesRetained() {
-		found = append(found, problem.Problem{
-			Kind: kindRetained, Text: "deleting its files frees no disk space, so it has stopped removing garbage", Warning: true,
-			Remedy: "remove the file system's snapshots of --data-dir, or hard links to its files",
-		})
+		found = append(found, problem.FilesRetained.New("deleting its files frees no disk space, so it has stopped removing garbage"))
 	}
 	return found
 }
 
 func watchConnections(n *Node, limit *listener.Limit) {
-	n.problems.WatchError(limit.Rejections.Err, problem.Problem{
-		Kind: kindConnections, Text: "new client connections are being closed", Severe: true,
-		Remedy: "raise the open file limit (ulimit -n, LimitNOFILE), or find the client that leaks connections",
-	})
+	n.problems.WatchError(limit.Rejections.Err, problem.ConnectionsExhausted, "new client connections are being closed")
 }
 
 func watchPausedClients(n *Node, s *api.Server) {
-	n.problems.WatchError(s.SparedWatch, problem.Problem{
-		Kind: kindMemory, Text: "clients are waiting for the memory of a paused watch", Warning: true,
-		Remedy: "find the client with `pontoon debug memory`, and resume or stop it; its watch is ended after 5 minutes",
-	})
+	n.problems.WatchError(s.SparedWatch, problem.MemoryPaused, "clients are waiting for the memory of a paused watch")
 }
 
 func watchStalls(n *Node, t *grpcnet.Transport) {
-	n.problems.Watch(func() []problem.Problem {
+	n.problems.Watch(func() []*pontoonpb.Problem {
 		var names []string
 		for _, peer := range t.Stalling() {
 			names = append(names, n.nameOf(peer))
@@ -99,10 +60,7 @@ func watchStalls(n *Node, t *grpcnet.Transport) {
 		if names == nil {
 			return nil
 		}
-		return []problem.Problem{{
-			Kind: kindStalling, Text: "connections to " + strings.Join(names, ", ") + " open, but keep stalling", Warning: true,
-			Remedy: "check the network for packet loss, and whether it drops large packets (MTU)",
-		}}
+		return []*pontoonpb.Problem{problem.LinkStalling.New("connections to " + strings.Join(names, ", ") + " open, but keep stalling")}
 	})
 }
 
@@ -112,10 +70,7 @@ func addOwn(s placementAdmin, out *pontoonpb.OverviewResponse) {
 	overview.Add(out, n.claims.Problems(n.id.Node, s.peerName)...)
 	overview.AddReported(out, n.id.Node, n.problems.List(), n.nameOf)
 	if !n.isReady() { // not on the board, or every ordinary start would be a problem until the next report
-		overview.Add(out, &pontoonpb.Problem{
-			Kind: problem.KindStarting, Node: uint64(n.id.Node), Text: n.id.Name + " is starting, and serves no clients yet",
-			Remedy: "its log says what it is waiting for",
-		})
+		overview.Add(out, problem.NodeStarting.On(n.id.Node, n.id.Name+" is starting, and serves no clients yet"))
 	}
 }
 
@@ -130,12 +85,10 @@ func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
 	out := overview.Make(state, nil)
 	// A leader whose status did not arrive may still assign revisions.
 	leader := clusterView(s).Raft().Leader
-	for _, p := range out.Problems {
-		if p.Kind == overview.KindNoLeader && leader != 0 && leader != n.id.Node && n.net.Alive(leader) {
-			p.Kind, p.Node = kindUnresponsive, uint64(leader)
-			p.Text = fmt.Sprintf("the placement leader %s is reachable from %s, but its status did not arrive in time",
-				n.nameOf(leader), n.nameOf(n.id.Node))
-			p.Remedy = "if this persists, check its load, and whether the network drops large packets (MTU)"
+	for i, p := range out.Problems {
+		if p.Kind == problem.NoLeader.Name && leader != 0 && leader != n.id.Node && n.net.Alive(leader) {
+			out.Problems[i] = problem.LeaderUnresponsive.On(leader, fmt.Sprintf(
+				"the placement leader %s is reachable from %s, but its status did not arrive in time", n.nameOf(leader), n.nameOf(n.id.Node)))
 		}
 	}
 	addOwn(s, out)

@@ -61,13 +61,13 @@ func TestOwnProblems(t *testing.T) {
 		ms[0].statusHas("n1 is starting")
 		ms[0].stop()
 		startAll(ms)
-		ms[1].n.problems.Set("a", problem.Problem{Kind: "a", Text: "worn", Remedy: "oil it", Warning: true})
-		ms[2].statusHas("No problems, but 1 warning.", "[a] n2: worn; oil it")
+		ms[1].n.problems.Set("a", &pontoonpb.Problem{Kind: problem.ClockSkew.Name, Text: "worn", Remedy: "oil it"})
+		ms[2].statusHas("No problems, but 1 warning.", "[clock-skew] n2: worn; oil it")
 		ms[1].n.problems.Set("a")
 		ms[2].statusHas("All is well.")
 
 		for _, m := range ms[:2] {
-			m.n.problems.Set("b", problem.Problem{Kind: "b", Text: "refused", Remedy: "replace it", Node: ms[2].n.ID()})
+			m.n.problems.Set("b", &pontoonpb.Problem{Kind: "b", Text: "refused", Remedy: "replace it", Node: uint64(ms[2].n.ID())})
 		}
 		ms[2].stop()
 		ms[1].statusHas("[b] n3: refused", " (n1: ", "); replace it")
@@ -75,7 +75,7 @@ func TestOwnProblems(t *testing.T) {
 		ms[1].statusHas("[no-placement-leader]", "[b] n3: refused", "); restart the node")
 		ms[1].stop()
 		ms[1].start()
-		ms[1].n.problems.Set("c", problem.Problem{Kind: "c", Text: "waits"})
+		ms[1].n.problems.Set("c", &pontoonpb.Problem{Kind: "c", Text: "waits"})
 		ms[1].statusHas("n2 is starting", "[c] n2: waits", "n3 unreachable")
 	})
 }
@@ -116,7 +116,7 @@ func TestStatusOverNarrowLink(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		close(narrow)
 		m := ms[slices.IndexFunc(ms, func(m *machine) bool { return m.n.ID() != m.n.Sequencer() })]
-		m.statusHas("1 problem", "["+kindUnresponsive+"]", "large packets")
+		m.statusHas("1 problem", "["+problem.LeaderUnresponsive.Name+"]", "large packets")
 		if _, err := m.n.KV().Put(t.Context(), &pb.PutRequest{Key: []byte("k")}); err != nil {
 			t.Error(err)
 		}
@@ -166,7 +166,7 @@ func TestSurvivedFailures(t *testing.T) {
 				go e.Flush()
 				time.Sleep(40 * time.Second)
 				got := statusText(t, m.n)
-				if strings.Contains(got, kindStorage) != fails || strings.Contains(got, kindAudit) != fails {
+				if strings.Contains(got, problem.StorageFailing.Name) != fails || strings.Contains(got, problem.AuditStopped.Name) != fails {
 					t.Errorf("%s, failing %v: %s", engine, fails, got)
 				}
 			}

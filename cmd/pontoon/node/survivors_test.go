@@ -10,8 +10,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
-	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -64,7 +64,7 @@ func wantKeyAndAlarm(t *testing.T, ms []*machine, keys int64, alarm bool) {
 			t.Errorf("%s: got %v, %v, want %d keys", m.cfg.Name, r, err, keys)
 		}
 		o, err := placementAdmin{n: m.n}.Overview(t.Context())
-		if err != nil || slices.ContainsFunc(o.Problems, func(p *pontoonpb.Problem) bool { return p.Kind == overview.KindSplit }) != alarm {
+		if err != nil || slices.ContainsFunc(o.Problems, func(p *pontoonpb.Problem) bool { return p.Kind == problem.Split.Name }) != alarm {
 			t.Errorf("%s: got %v, %v, want alarm: %v", m.cfg.Name, o.GetProblems(), err, alarm)
 		}
 	}

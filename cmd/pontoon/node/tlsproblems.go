@@ -9,12 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
-)
-
-const (
-	kindExpiring = "certificate-expiring"
-	kindExpired  = "certificate-expired"
-	kindTLSFile  = "tls-file-invalid"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // tlsSide checks the files of the client or the peer port. Open connections outlive their certificates, so trouble
@@ -55,12 +50,9 @@ func (s *tlsSide) name() string {
 	return "client"
 }
 
-func (s *tlsSide) problems(now time.Time) (out []problem.Problem) {
+func (s *tlsSide) problems(now time.Time) (out []*pontoonpb.Problem) {
 	invalid := func(inForce bool, format string, args ...any) {
-		out = append(out, problem.Problem{
-			Kind: kindTLSFile, Text: fmt.Sprintf(format, args...), Remedy: "correct the files before you restart the node",
-			Severe: inForce && !s.peer, BlocksRestart: true, BlocksPeers: inForce && s.peer,
-		})
+		out = append(out, s.blocking(problem.TLSFileInvalid.New(fmt.Sprintf(format, args...)), inForce))
 	}
 	if err := s.trust.FileError(); err != nil {
 		invalid(false, "the previous %s CAs or CRL are still in force: %v", s.name(), err)
@@ -90,28 +82,37 @@ func (s *tlsSide) problems(now time.Time) (out []problem.Problem) {
 	return append(out, s.expiry("CA in "+s.caFile, needed, true, now)...)
 }
 
+// blocking marks a problem that would keep the node from restarting. If it is in force, new connections fail already.
+func (s *tlsSide) blocking(p *pontoonpb.Problem, inForce bool) *pontoonpb.Problem {
+	p.BlocksRestart = true
+	p.BlocksPeers = inForce && s.peer
+	p.Severe = inForce && !s.peer
+	return p
+}
+
 // expiry reports the worst of some certificates. One that is invalid is only a warning, unless it is essential.
-func (s *tlsSide) expiry(what string, certs []*x509.Certificate, essential bool, now time.Time) []problem.Problem {
+func (s *tlsSide) expiry(what string, certs []*x509.Certificate, essential bool, now time.Time) []*pontoonpb.Problem {
 	if len(certs) == 0 {
 		return nil
 	}
 	worst := slices.MinFunc(certs, byExpiry)
-	p := problem.Problem{Kind: kindExpiring, Warning: true}
-	if i := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return !validAt(c, now) }); i >= 0 && essential {
-		worst, p = certs[i], problem.Problem{Kind: kindExpired, Severe: !s.peer, BlocksRestart: true, BlocksPeers: s.peer}
+	invalid := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return !validAt(c, now) })
+	fails := essential && invalid >= 0
+	if fails {
+		worst = certs[invalid]
 	}
 	fault := certificateFault(worst, now)
 	if fault == nil {
 		return nil
 	}
-	p.Text, p.Remedy = fmt.Sprintf("%s %s (%s) %v", s.name(), what, worst.Subject, fault), "replace it, which needs no restart"
-	if !p.Warning {
-		p.Text += ", so new connections fail"
+	p := problem.CertificateExpiring.New(fmt.Sprintf("%s %s (%s) %v", s.name(), what, worst.Subject, fault))
+	if fails {
+		p = s.blocking(problem.CertificateExpired.New(p.Text+", so new connections fail"), true)
 	}
 	if now.Before(worst.NotBefore) {
-		p.Remedy = "check the system clock"
+		p.Remedy = problem.CertificateEarly.Remedy
 	}
-	return []problem.Problem{p}
+	return []*pontoonpb.Problem{p}
 }
 
 func validAt(c *x509.Certificate, t time.Time) bool {

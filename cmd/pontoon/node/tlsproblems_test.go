@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"go.uber.org/zap"
 )
@@ -31,15 +32,15 @@ func TestTLSProblems(t *testing.T) {
 		client, peer string
 	}{
 		{"valid", 100, 0, nil, "", ""},
-		{"expiring", 100, 28, nil, kindExpiring, kindExpiring},
-		{"expired", 100, 31, nil, kindExpired + restart, kindExpired + restart + peers},
-		{"expiring CA", 10, 9, nil, kindExpiring, kindExpiring},
-		{"expired CA", 10, 11, nil, kindExpired + restart, kindExpired + restart + peers},
-		{"unused expired CA", 100, 2, addCA(other), kindExpiring, kindExpiring},
-		{"unused valid CA", 10, 11, addCA(newCA(t, "next", 100)), kindExpiring, kindExpired + restart + peers},
-		{"wrong key", 100, 0, key, kindTLSFile + restart, kindTLSFile + restart + peers},
-		{"unknown issuer", 100, 0, func(c *Config) { key(c); writeTLSFile(t, c.PeerTLS.CertFile, stranger.text) }, "", kindTLSFile + restart + peers},
-		{"corrupt CRL", 100, 0, func(c *Config) { writeTLSFile(t, c.PeerTLS.CRLFile, []byte("x")) }, kindTLSFile + restart, kindTLSFile + restart},
+		{"expiring", 100, 28, nil, problem.CertificateExpiring.Name, problem.CertificateExpiring.Name},
+		{"expired", 100, 31, nil, problem.CertificateExpired.Name + restart, problem.CertificateExpired.Name + restart + peers},
+		{"expiring CA", 10, 9, nil, problem.CertificateExpiring.Name, problem.CertificateExpiring.Name},
+		{"expired CA", 10, 11, nil, problem.CertificateExpired.Name + restart, problem.CertificateExpired.Name + restart + peers},
+		{"unused expired CA", 100, 2, addCA(other), problem.CertificateExpiring.Name, problem.CertificateExpiring.Name},
+		{"unused valid CA", 10, 11, addCA(newCA(t, "next", 100)), problem.CertificateExpiring.Name, problem.CertificateExpired.Name + restart + peers},
+		{"wrong key", 100, 0, key, problem.TLSFileInvalid.Name + restart, problem.TLSFileInvalid.Name + restart + peers},
+		{"unknown issuer", 100, 0, func(c *Config) { key(c); writeTLSFile(t, c.PeerTLS.CertFile, stranger.text) }, "", problem.TLSFileInvalid.Name + restart + peers},
+		{"corrupt CRL", 100, 0, func(c *Config) { writeTLSFile(t, c.PeerTLS.CRLFile, []byte("x")) }, problem.TLSFileInvalid.Name + restart, problem.TLSFileInvalid.Name + restart},
 	} {
 		ca := newCA(t, "ca", tc.caDays)
 		c := secured(t, ca, ca.node("n1"))

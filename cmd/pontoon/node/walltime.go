@@ -11,19 +11,14 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-const (
-	kindClockSkew      = "clock-skew"
-	kindBackupMisdated = "backup-misdated"
-)
-
 func newWallClock(n *Node) *walltime.Clock {
 	c := walltime.New(walltime.Config{Self: n.id.Node, Nodes: n.peers.ids, Wall: n.cfg.WallClock, Monotonic: n.cfg.Clock})
-	n.problems.Watch(func() []problem.Problem { return clockProblems(c.Read()) })
+	n.problems.Watch(func() []*pontoonpb.Problem { return clockProblems(c.Read()) })
 	return c
 }
 
-func clockProblems(r walltime.Reading) []problem.Problem {
-	p := problem.Problem{Kind: kindClockSkew, Warning: true, Remedy: "synchronize the clocks, for example with NTP"}
+func clockProblems(r walltime.Reading) []*pontoonpb.Problem {
+	p := problem.ClockSkew.New("")
 	switch {
 	case r.Disputed:
 		p.Text = "no majority of the nodes agrees on the time, so old backups are not pruned"
@@ -34,19 +29,15 @@ func clockProblems(r walltime.Reading) []problem.Problem {
 	default:
 		return nil
 	}
-	return []problem.Problem{p}
+	return []*pontoonpb.Problem{p}
 }
 
 // misdatedBackups warns of locations whose last backup is dated in the future.
 func misdatedBackups(all []*job.Target, now time.Time) (out []*pontoonpb.Problem) {
 	for _, t := range all {
 		if at := t.Status.Last.Time; walltime.Ahead(at, now) {
-			out = append(out, &pontoonpb.Problem{
-				Kind: kindBackupMisdated,
-				Text: fmt.Sprintf("the last backup to %s is dated in the future (%s), so its age is unknown",
-					t.Location, at.UTC().Format(time.RFC3339)),
-				Remedy: "check the clocks of the nodes, then run pontoon backup create",
-			})
+			out = append(out, problem.BackupMisdated.New(fmt.Sprintf("the last backup to %s is dated in the future (%s), so its age is unknown",
+				t.Location, at.UTC().Format(time.RFC3339))))
 		}
 	}
 	return out

@@ -12,8 +12,8 @@ import (
 // TestListFitsReport: no number of warnings crowds out a problem, and no text makes a report large or invalid.
 func TestListFitsReport(t *testing.T) {
 	var b Board
-	b.Set("many", slices.Repeat([]Problem{{Kind: "a", Text: strings.Repeat("é\xff", 5000), Warning: true}}, 1000)...)
-	b.Watch(func() []Problem { return []Problem{{Kind: "z"}} })
+	b.Set("many", slices.Repeat([]*pontoonpb.Problem{ClockSkew.New(strings.Repeat("é\xff", 5000))}, 1000)...)
+	b.Watch(func() []*pontoonpb.Problem { return []*pontoonpb.Problem{{Kind: "z"}} })
 	list := b.List()
 	if wire, err := proto.Marshal(&pontoonpb.NodeReport{Problems: list}); err != nil || len(wire) > 64<<10 || list[0].Kind != "z" {
 		t.Errorf("%d bytes, first kind %s, error %v", len(wire), list[0].Kind, err)

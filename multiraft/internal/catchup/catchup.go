@@ -21,10 +21,9 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/raft/v3/tracker"
 )
-
-const kindStuck = "copy-stuck"
 
 // Times are in election timeouts, and are counted in ticks, which stand still while the process does.
 const (
@@ -121,12 +120,12 @@ func (c *Copies) failed(r *replica, err error) {
 	if r.failures++; r.failures == 1 {
 		r.failedAt = c.now
 	}
-	after, remedy := reportAfter, "see the logs of this node and of the range's leader, and check the link between them"
+	after, kind := reportAfter, problem.CopyStuck
 	if snapshot.LacksSpace(err) {
-		after, remedy = reportSpaceAfter, "free disk space on the node, or enlarge its disk"
+		after, kind = reportSpaceAfter, problem.CopyNoSpace
 	}
 	if r.failures >= failuresMin && c.since(r.failedAt) >= after {
-		c.report(r, r.node, fmt.Sprintf("snapshots of range %d keep failing: %v", c.Range, err), remedy)
+		c.report(r, kind.On(r.node, fmt.Sprintf("snapshots of range %d keep failing: %v", c.Range, err)))
 	}
 }
 
@@ -195,8 +194,8 @@ func (c *Copies) judge(r *replica, behind, truncated uint64) {
 		} else {
 			r.phase = waiting
 		}
-		c.report(r, 0, fmt.Sprintf("a copy of range %d had to start over, because the disk cannot keep the writes that arrive meanwhile", c.Range),
-			"free disk space on the node, raise its --snapshot-rate or the setting snapshotRate, split the range, or write less until the copy has ended")
+		c.report(r, problem.CopyRestarted.New(
+			fmt.Sprintf("a copy of range %d had to start over, because the disk cannot keep the writes that arrive meanwhile", c.Range)))
 	case r.phase == sending: // it has timeouts of its own
 	case c.since(r.advancedAt) >= stalledAfter.Get():
 		r.flight.Close()
@@ -205,8 +204,8 @@ func (c *Copies) judge(r *replica, behind, truncated uint64) {
 		r.behind, r.gainedAt = behind, c.now
 	case c.since(r.gainedAt) >= reportAfter:
 		r.behind, r.gainedAt = behind, c.now
-		c.report(r, r.node, fmt.Sprintf("its copy of range %d does not catch up, because the range is written faster than it can follow", c.Range),
-			"check the node's disk, CPUs and network, split the range, or write less until the copy has ended")
+		c.report(r, problem.CopyOutpaced.On(r.node,
+			fmt.Sprintf("its copy of range %d does not catch up, because the range is written faster than it can follow", c.Range)))
 	}
 }
 
@@ -223,12 +222,14 @@ func (c *Copies) end(r *replica) {
 	c.clear(r)
 }
 
-func (c *Copies) key(r *replica) string { return fmt.Sprintf("%s/%d/%d", kindStuck, c.Range, r.id) }
+func (c *Copies) key(r *replica) string {
+	return fmt.Sprintf("%s/%d/%d", problem.CopyStuck.Name, c.Range, r.id)
+}
 
-// report sets the problem of a copy. node is the one that needs attention, or 0 for this one.
-func (c *Copies) report(r *replica, node ids.NodeID, text, remedy string) {
+// report sets the problem of a copy. Its node is the one that needs attention.
+func (c *Copies) report(r *replica, p *pontoonpb.Problem) {
 	r.reported = true
-	c.Problems.Set(c.key(r), problem.Problem{Kind: kindStuck, Node: node, Text: text, Remedy: remedy})
+	c.Problems.Set(c.key(r), p)
 }
 
 func (c *Copies) clear(r *replica) {

@@ -5,9 +5,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 )
 
-// ReserveRemedy says how to make the cost of deletion fit. Deleting everything at once could fill the disk.
-const ReserveRemedy = "free that much, enlarge the disk, add nodes, or delete keys in small parts and compact after each"
-
 // LacksReserve continues a sentence about a node whose cost of deletion does not fit.
 func LacksReserve(missing uint64) string {
 	return "needs " + humanize.Bytes(missing) + " more free disk space, as a reserve for deleting its keys"

@@ -139,7 +139,7 @@ func printLackOfSpace(w io.Writer, status func() (*pontoonpb.OverviewResponse, e
 		return
 	}
 	for _, p := range o.Problems {
-		if p.Kind == problem.KindNoSpace {
+		if p.Kind == problem.ReplicaNoSpace.Name {
 			fmt.Fprintf(w, "But %s: %s.\n", p.Text, p.Remedy)
 		}
 	}

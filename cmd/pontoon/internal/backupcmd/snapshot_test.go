@@ -160,7 +160,7 @@ func startingEndpoint(t *testing.T) string {
 			_ = conn.Close()
 			return
 		}
-		fmt.Fprintf(w, `{"verdict": "1 problem", "problems": [{"kind": %q, "text": "n1 is starting"}]}`, problem.KindStarting)
+		fmt.Fprintf(w, `{"verdict": "1 problem", "problems": [{"kind": %q, "text": "n1 is starting"}]}`, problem.NodeStarting.Name)
 	}))
 	t.Cleanup(server.Close)
 	return server.Listener.Addr().String()

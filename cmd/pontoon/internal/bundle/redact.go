@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/audit"
-	"github.com/pontoon-kv/pontoon/cluster/adopt/adoptions"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -119,9 +119,9 @@ func hasUnquotedNames(m proto.Message) bool {
 	case *pontoonpb.Paused:
 		return true
 	case *pontoonpb.Problem:
-		return m.Kind == adoptions.KindBehind
+		return m.Kind == problem.AdoptionBehind.Name
 	case *pontoonpb.NodeProblem:
-		return m.Kind == adoptions.KindBehind
+		return m.Kind == problem.AdoptionBehind.Name
 	}
 	return false
 }

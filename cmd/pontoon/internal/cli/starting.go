@@ -79,7 +79,7 @@ func (a startingAdmin) whyUnanswered(ctx context.Context) error {
 	defer cancel()
 	for _, endpoint := range a.endpoints {
 		for _, p := range a.overviewJSON(ctx, endpoint).GetProblems() {
-			if p.Kind == problem.KindStarting {
+			if p.Kind == problem.NodeStarting.Name {
 				return &StartingError{Endpoint: endpoint, Problem: p.Text}
 			}
 		}

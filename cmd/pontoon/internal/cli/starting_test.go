@@ -15,7 +15,7 @@ import (
 // TestErrorOfStartingNode uses a server that, like a starting node, serves the overview as JSON but no gRPC.
 func TestErrorOfStartingNode(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		fmt.Fprintf(w, `{"verdict": "1 problem", "problems": [{"kind": %q, "text": "n1 is starting"}]}`, problem.KindStarting)
+		fmt.Fprintf(w, `{"verdict": "1 problem", "problems": [{"kind": %q, "text": "n1 is starting"}]}`, problem.NodeStarting.Name)
 	}))
 	defer server.Close()
 	o := ConnOptions{Endpoints: []string{server.URL}, Timeout: 100 * time.Millisecond}

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -85,10 +86,7 @@ func Problems(stored map[string][]byte) (out []*pontoonpb.Problem) {
 		}
 	}
 	for _, err := range errs[:min(len(errs), problemsMax)] {
-		out = append(out, &pontoonpb.Problem{
-			Kind: "setting-invalid", Text: "a stored value is ignored: " + err.Error(),
-			Remedy: "set it again, or remove it with pontoon balance settings NAME= or pontoon cluster settings NAME=",
-		})
+		out = append(out, problem.SettingInvalid.New("a stored value is ignored: "+err.Error()))
 	}
 	return out
 }
