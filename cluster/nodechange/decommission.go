@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
@@ -31,15 +32,13 @@ func (c *change) checkDecommission(ctx context.Context) error {
 		c.reject(cannot+"no other live node would remain; add one first", 0)
 		return nil
 	}
-	c.noteFactor()
-	if !c.request.Force {
-		settings, err := c.settings(ctx)
-		if err != nil {
-			return err
-		}
-		if err := checkReplicasKept(c.preview, named, settings); err != nil {
-			c.refuse(cannot+err.Error(), 0)
-		}
+	settings, err := c.settings(ctx)
+	if err != nil {
+		return err
+	}
+	c.noteFactor(settings)
+	if err := checkReplicasKept(c.preview, named, settings); err != nil && !c.request.Force {
+		c.refuse(cannot+err.Error(), 0)
 	}
 	if c.request.BestEffort {
 		return nil // the effects already say what cannot move
@@ -115,7 +114,10 @@ func keepsReplicas(preview *pontoonpb.PlanReply, prefix string) bool {
 	return i >= 0 && len(after) == len(now) && rule.ReplicaLoss(now[i], after[i]) == ""
 }
 
-func (c *change) noteFactor() {
+func (c *change) noteFactor(settings map[string][]byte) {
+	if set, _ := placement.SettingsOf(balancer.Settings{}, settings[placement.BalanceSetting], nil); set.Replicas > 0 {
+		return // the factor is fixed, so any node can replace these
+	}
 	if note := factorNote(c.preview.Nodes, c.request, c.preview.GetFaultTolerance().GetRules()); note != "" {
 		c.verdict.Effects = append(c.verdict.Effects, note)
 	}
@@ -144,13 +146,9 @@ func factorNote(nodes []*pontoonpb.NodeStanding, set *pontoonpb.SetNodeState, ru
 	if after >= before || before < 3 {
 		return ""
 	}
-	if len(rules) > 0 && int(rules[0].Factor) != before { // the factor is fixed
+	if len(rules) > 0 && int(rules[0].Factor) != before { // a rule fixes the factor, or it does not follow the members
 		return ""
 	}
-	if len(names) > 1 {
-		return fmt.Sprintf("With replicas=auto, removing these nodes lowers the replication factor from %d to %d: "+
-			"add their replacements with etcdctl member add, not with --join.", before, after)
-	}
-	return fmt.Sprintf("%s is one of %d members. With replicas=auto, removing it lowers the replication factor "+
-		"to %d: add its replacement with etcdctl member add, not with --join.", names[0], before, after)
+	return fmt.Sprintf("With replicas=auto, removing %s lowers the replication factor from %d to %d, and --join does not raise it again. "+
+		"To keep it, first run pontoon balance settings replicas=%[2]d.", strings.Join(names, ", "), before, after)
 }

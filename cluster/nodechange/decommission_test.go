@@ -53,9 +53,9 @@ func TestFactorNote(t *testing.T) {
 		state         pontoonpb.NodeState
 		want          string
 	}{
-		{5, 1, gone, "factor to 4"},
-		{4, 1, pontoonpb.NodeState_NODE_LEAVING, "factor to 3"},
-		{5, 2, gone, "2 is one of 5"},
+		{5, 1, gone, "from 5 to 4"},
+		{4, 1, pontoonpb.NodeState_NODE_LEAVING, "settings replicas=4"},
+		{5, 2, gone, "removing 2 lowers"},
 		{5, 1, draining, ""},
 		{5, 7, gone, ""},
 		{3, 1, gone, ""},

@@ -25,7 +25,11 @@ func (c *change) checkRemoval(ctx context.Context) error {
 		c.reject(c.name(n.Node.Id)+" is still live: decommission it without --lost", patience)
 		return nil
 	}
-	c.noteFactor()
+	settings, err := c.settings(ctx)
+	if err != nil {
+		return err
+	}
+	c.noteFactor(settings)
 	s, err := c.takeSurvey(ctx)
 	if err != nil {
 		return err

@@ -104,3 +104,23 @@ func TestPlanRespectsPinnedLeader(t *testing.T) {
 		}
 	})
 }
+
+// TestFixedFactorNeedsNoAdvice: once an operator has followed the advice of a removal, the advice is gone.
+func TestFixedFactorNeedsNoAdvice(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := operate(t, "aaaaa", func(c *Config) { c.Replicas = 0 })
+		removal := &pontoonpb.SetNodeState{Node: uint64(o.ms[1].n.ID()), State: pontoonpb.NodeState_NODE_GONE}
+		o.ms[1].stop()
+		time.Sleep(10 * time.Second)
+		advises := func() bool {
+			return strings.Contains(strings.Join(o.verdict(removal).Effects, " "), "balance settings replicas=5")
+		}
+		if !advises() {
+			t.Errorf("the verdict does not say how to keep five replicas: %v", o.verdict(removal))
+		}
+		checked(o.admin().SettingPut(o.ctx, &pontoonpb.SettingRecord{Name: "balance", Value: []byte(`{"replicas":5}`)}))
+		if verdict := o.verdict(removal); advises() || verdict.Refusal != "" {
+			t.Errorf("with replicas=5, the verdict is %v", verdict)
+		}
+	})
+}
