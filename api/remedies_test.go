@@ -1,6 +1,8 @@
 package api
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -10,6 +12,8 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -49,17 +53,27 @@ var remedySteps = map[string]string{
 
 var remedyStep = regexp.MustCompile(`pontoon (adopt|salvage)|(pontoon|etcdctl) [a-z-]+( [a-z-]+)?|\bcompact\b`)
 
+// TestOperatorIsToldThatRootIsNeeded: etcd's plain denial would have the command line suggest the operator role.
+func TestOperatorIsToldThatRootIsNeeded(t *testing.T) {
+	g, ctx := runForOperator(t)
+	for _, m := range g.methods(t) {
+		switch m.name {
+		case pontoonpb.Admin_Audit_FullMethodName, pontoonpb.Recovery_RecoveryPlan_FullMethodName, pontoonpb.Admin_SnapshotSave_FullMethodName:
+			if err := m.call(ctx, g.conn, m.least()); !strings.Contains(fmt.Sprint(err), "requires the root role") {
+				t.Errorf("%s: %s", m.name, err)
+			}
+		case pb.Cluster_MemberRemove_FullMethodName:
+			if err := m.call(ctx, g.conn, m.least()); !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
+				t.Errorf("%s: got %s, want etcd's error", m.name, err)
+			}
+		}
+	}
+}
+
 // TestOperatorCanFollowRemedies: each clause of a remedy says that it requires the root role if the guard denies one of
 // its steps to an operator, and only then.
 func TestOperatorCanFollowRemedies(t *testing.T) {
-	g := runGuarded(t, nil)
-	g.users.User("operator", auth.OperatorRole)
-	g.users.Enable()
-	token, err := guardtest.Tokens(t).Issue(g.store.Follow(), "operator")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx := metadata.AppendToOutgoingContext(t.Context(), "token", token)
+	g, ctx := runForOperator(t)
 	denied := func(step string) bool {
 		needs, known := remedySteps[step]
 		if known && needs == "" {
@@ -89,4 +103,16 @@ func TestOperatorCanFollowRemedies(t *testing.T) {
 			}
 		}
 	}
+}
+
+// runForOperator returns a server with auth, and the context of an operator.
+func runForOperator(t *testing.T) (*guarded, context.Context) {
+	g := runGuarded(t, nil)
+	g.users.User("operator", auth.OperatorRole)
+	g.users.Enable()
+	token, err := guardtest.Tokens(t).Issue(g.store.Follow(), "operator")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return g, metadata.AppendToOutgoingContext(t.Context(), "token", token)
 }

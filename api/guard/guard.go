@@ -236,6 +236,9 @@ func (p *pass) try(ctx context.Context, c *auth.Copy) (refusal, err error) {
 		refusal = p.tryBuiltIn(c, id)
 	default:
 		refusal = c.CheckRoot(id)
+		if refusal != nil && c.HasBuiltIn(id, auth.OperatorRole) && isOwnRequest(p.req) {
+			refusal = ErrNeedsRoot
+		}
 	}
 	if refusal == nil && len(by.leases) > 0 {
 		var may *leased

@@ -15,6 +15,14 @@ import (
 // An operator (auth.OperatorRole) sees the names and sizes of keys, but no values. Most of its methods need no limits.
 // A few requests also serve other purposes, so their fields and settings are checked against allowlists.
 
+// ErrNeedsRoot denies one of Pontoon's own methods to an operator. The methods of etcd keep etcd's error.
+var ErrNeedsRoot = status.Error(codes.PermissionDenied, "pontoon: permission denied: this command requires the root role")
+
+func isOwnRequest(req any) bool {
+	m, ok := req.(proto.Message)
+	return ok && proto.MessageName(m).Parent() == "pontoonpb"
+}
+
 // operatorFields lists the fields that an operator may set in these messages. Left out are those that can give up a quorum
 // (force), that nodes use to become ready (starting, joined), and that belong to adoptions and tenants.
 var operatorFields = map[protoreflect.Name][]protoreflect.Name{

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/api/guard"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -117,8 +118,10 @@ func (o *ChangeOptions) mayChange(ctx context.Context) error {
 		return err
 	}
 	isViewer := overview.GetKeysHidden()
-	lacksRoot := overview.GetOperator() && o.Needs == RootRole
-	if isViewer || lacksRoot {
+	if o.Needs == RootRole && (isViewer || overview.GetOperator()) {
+		return guard.ErrNeedsRoot
+	}
+	if isViewer {
 		return rpctypes.ErrGRPCPermissionDenied
 	}
 	return nil

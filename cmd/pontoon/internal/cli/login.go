@@ -62,7 +62,7 @@ func (l *Login) remedy(text string) string {
 	case text == rpctypes.ErrPermissionDenied.Error():
 		name, _, _ := strings.Cut(l.User, ":")
 		return fmt.Sprintf("permission denied: user %[1]s lacks the role for this command: role root permits all, "+
-			"%[2]s rebalancing and diagnostics, and %[3]s only status without keys "+
+			"%[2]s only rebalancing and diagnostics without values, and %[3]s only status without keys "+
 			"(pass --user with such a user; a tenant's users cannot have these roles)", name, auth.OperatorRole, auth.ViewerRole)
 	case text == rpctypes.ErrAuthFailed.Error() && len(l.variables) > 0:
 		return "authentication failed: invalid user name or password; any quotes, blanks or Windows line ending in " +
