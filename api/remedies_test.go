@@ -32,6 +32,7 @@ var remedySteps = map[string]string{
 	"pontoon debug memory":           "Admin/Memory",
 	"pontoon keys du":                "Admin/Keys",
 	"pontoon node decommission":      "Admin/NodeState",
+	"pontoon node drain":             "Admin/NodeState",
 	"pontoon node list":              "Admin/Overview",
 	"pontoon node undrain":           "Admin/NodeState",
 	"pontoon quota list":             "Admin/Plan",

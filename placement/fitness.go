@@ -47,6 +47,7 @@ type fitness struct {
 // slowness is the history of one node. Times are on the service's clock.
 type slowness struct {
 	why       string        // not empty while the node is slow
+	lag       string        // see measures.lag; of the last evaluation
 	disk      bool          // its disk has been slow since why was set
 	changing  bool          // recent reports contradict why
 	since     time.Duration // when changing became true
@@ -169,6 +170,7 @@ func (f *fitness) judgeSpeed(now time.Duration, live map[ids.NodeID]*nodeReport)
 	f.discountDistance(m)
 	for _, n := range slices.Sorted(maps.Keys(live)) {
 		s, found := f.slowness[n], symptom{}
+		s.lag = m.lag(n)
 		if s.why != "" {
 			found = m.examine(n, 2)
 			s.disk = s.disk || found.disk
@@ -216,6 +218,14 @@ func (s *slowness) lasted(now time.Duration, holds bool, d time.Duration) bool {
 func (f *fitness) slow(n ids.NodeID) string {
 	if s := f.slowness[n]; s != nil {
 		return s.why
+	}
+	return ""
+}
+
+// lag returns in what way a node has just responded slowly, or "".
+func (f *fitness) lag(n ids.NodeID) string {
+	if s := f.slowness[n]; s != nil {
+		return s.lag
 	}
 	return ""
 }

@@ -189,3 +189,19 @@ func TestShortNodeIsUnfit(t *testing.T) {
 		}
 	}
 }
+
+// TestLagIsKnownAtOnce: a delay is reported before it has lasted, and even if the node is too busy to count as slow.
+func TestLagIsKnownAtOnce(t *testing.T) {
+	var f fitness
+	nodes := newFleet(5, time.Millisecond)
+	f.judge(0, 1, nodes)
+	nodes.delay(100*time.Millisecond, 1)[1].report.UsedCpus = 1
+	for _, now := range []time.Duration{time.Second, time.Minute} {
+		if f.judge(now, 1, nodes); f.lag(1) == "" || f.slow(1) != "" || f.lag(2) != "" {
+			t.Errorf("after %v, the lags are %q and %q, and the slowness is %q", now, f.lag(1), f.lag(2), f.slow(1))
+		}
+	}
+	if f.judge(2*time.Minute, 1, newFleet(5, time.Millisecond)); f.lag(1) != "" {
+		t.Errorf("the lag %q outlasts the delay", f.lag(1))
+	}
+}

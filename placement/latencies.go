@@ -116,25 +116,37 @@ type symptom struct {
 
 // examine compares a node with the limits, divided by strictness.
 func (m *measures) examine(n ids.NodeID, strictness time.Duration) (s symptom) {
-	exceeds := func(what string, l measured[time.Duration], margin time.Duration) string {
-		if l.of[n] <= max(slowFactor*l.median/strictness, l.median+margin/strictness) {
-			return ""
-		}
-		return fmt.Sprintf("%s %v (median node: %v)", what, l.of[n].Round(time.Millisecond), l.median.Round(10*time.Microsecond))
-	}
 	// One report may show a single stall. It is only enough if the previous placement leader suspected a disk too.
 	conclusive := !m.hasty || m.live[n].report.GetDisk().GetProbing()
 	disk := func(what string, l measured[time.Duration]) {
-		if why := exceeds(what, l, m.diskMargin(n)); why != "" {
+		if why := exceeds(what, l, n, m.diskMargin(n), strictness); why != "" {
 			if s.suspect = true; conclusive && len(l.of) >= measuredMin {
 				s.why, s.disk = cmp.Or(s.why, why), true
 			}
 		}
 	}
-	s.why = exceeds("response time", m.response, m.responseMargin(n))
+	s.why = exceeds("response time", m.response, n, m.responseMargin(n), strictness)
 	disk("disk sync latency", m.sync)
 	disk("disk read latency", m.read)
 	return s
+}
+
+// exceeds describes a node's latency if it is above its limit.
+func exceeds(what string, l measured[time.Duration], n ids.NodeID, margin, strictness time.Duration) string {
+	if l.of[n] <= max(slowFactor*l.median/strictness, l.median+margin/strictness) {
+		return ""
+	}
+	return fmt.Sprintf("%s %v (median node: %v)", what, l.of[n].Round(time.Millisecond), l.median.Round(10*time.Microsecond))
+}
+
+// lag describes a response time that clients notice, even if it has not lasted yet, or the node's load may explain it.
+// A warning moves no leaders, so it needs less certainty.
+func (m *measures) lag(n ids.NodeID) string {
+	margin := slowMargin
+	if m.responseMargin(n) == saturatedMargin {
+		margin = saturatedMargin
+	}
+	return exceeds("response time", m.response, n, margin, 1)
 }
 
 func (m *measures) responseMargin(n ids.NodeID) time.Duration {

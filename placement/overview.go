@@ -237,6 +237,7 @@ func (s *Service) fillState(out *overview.State, nodes []catalog.Node) {
 	for _, n := range nodes {
 		c.Nodes = append(c.Nodes, s.nodeLocked(now, n))
 		more := overview.Node{Record: catalog.NodeToProto(n), Silent: now - st.heardLocked(now, n)}
+		more.Lag = st.fitness.lag(n.ID)
 		if r := st.nodes[n.ID]; r != nil {
 			more.Report, more.Slow = r.report, st.fitness.slow(n.ID)
 		}

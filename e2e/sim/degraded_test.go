@@ -209,3 +209,30 @@ func TestSessionOverSlowNetwork(t *testing.T) {
 		})
 	})
 }
+
+// TestStarvedSequencerIsReported: the sequencer's node runs a tenth of the time.
+func TestStarvedSequencerIsReported(t *testing.T) {
+	seeds(t, func(t *testing.T, seed uint64) {
+		c := New(t, Options{Seed: seed, Nodes: 5, Splits: 1})
+		time.Sleep(12 * time.Second)
+		starved := c.Sequencer()
+		status := func() (o *pontoonpb.OverviewResponse) {
+			c.run(starved%5+1, operation{"status", func(ctx context.Context, p *node.Node) (err error) {
+				o, err = p.Admin().Overview(ctx, &pontoonpb.OverviewRequest{})
+				return err
+			}}, 10*time.Second)
+			return o
+		}
+		if o := status(); len(o.Problems)+len(o.Warnings) > 0 {
+			t.Fatalf("a healthy cluster has the findings %v %v", o.Problems, o.Warnings)
+		}
+		defer c.Starve(starved, 50*time.Millisecond, 500*time.Millisecond)()
+		c.Eventually(12*time.Second, "status names the node", func() error {
+			o := status()
+			if !slices.ContainsFunc(append(o.Problems, o.Warnings...), func(p *pontoonpb.Problem) bool { return p.Node == uint64(c.Node(starved).id) }) {
+				return fmt.Errorf("the verdict is %q", o.Verdict)
+			}
+			return nil
+		})
+	})
+}

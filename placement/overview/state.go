@@ -61,6 +61,7 @@ type Node struct {
 	// Silent is the time since the node's last report, or since the placement leader began to collect reports. Unlike
 	// balancer.Node.Silent, it grows even if other nodes still hear from the node.
 	Silent time.Duration
+	Lag    string                // in what way it has just responded slowly; empty: it has not
 	Report *pontoonpb.NodeReport // the last one; nil: none
 	Slow   string                // in what way the node is slow; empty: it is not
 	// For a leaving node, Had is its number of replicas when placement first saw it leaving, and LeavingFor is the time

@@ -67,6 +67,16 @@ func (s *State) upgradeShortages() (out []*pontoonpb.Problem) {
 	return out
 }
 
+// lags returns a warning for each node that responds slowly, but does not count as slow.
+func (s *State) lags() (out []*pontoonpb.Problem) {
+	for i, more := range s.Nodes {
+		if n := &s.Cluster.Nodes[i]; n.Live && more.Lag != "" && more.Slow == "" && len(out) < nodesNamed {
+			out = append(out, problem.NodeLagging.On(n.ID, s.name(n.ID)+" responds slowly: "+more.Lag, "NODE", s.name(n.ID)))
+		}
+	}
+	return out
+}
+
 // shedding continues a sentence about a node that lacks space: whether replicas are leaving it, or why they cannot.
 func (s *State) shedding(n *balancer.Node) (text string) {
 	if s.Plan == nil {
@@ -96,7 +106,7 @@ func (s *State) shedding(n *balancer.Node) (text string) {
 
 // warnings returns what needs attention although the cluster is healthy.
 func (s *State) warnings() []*pontoonpb.Problem {
-	out := slices.Concat(s.shortages(), s.upgradeShortages(), s.fullQuotas())
+	out := slices.Concat(s.shortages(), s.upgradeShortages(), s.fullQuotas(), s.lags())
 	if s.Plan != nil && s.Plan.Health.Displaced > 0 {
 		displaced := problem.RuleDisplaced.New("placement rules are not met for " + humanize.GroupedCount(s.Plan.Health.Displaced, "range") +
 			": replicas are on excluded nodes, because eligible ones lack disk space, or are drained or unreachable")

@@ -170,6 +170,8 @@ var (
 	DomainUnreported = DomainFatal.variant("wait until all nodes have reported to the new placement leader")
 	DomainMoving     = DomainFatal.variant("wait until rebalancing has finished")
 
+	NodeLagging = declare("node-lagging", Warning, "A node responds slowly, but does not count as [slow](troubleshooting.md#a-slow-node) yet",
+		"check its CPU, memory and network; pontoon node drain NODE moves its leaders away")
 	NotReady = declare("not-ready", Warning,
 		"A started node waits for its replicas or for a repair before it [reports that it is ready](cluster-health.md#readiness-after-a-start)",
 		"do not stop another node until it is ready")
