@@ -94,7 +94,7 @@ func checkReplicasKept(preview *pontoonpb.PlanReply, named []uint64, settings ma
 	}
 	for _, r := range rules {
 		wanted := cmp.Or(r.Replicas, set.Replicas, min(staying, 3))
-		if live >= wanted || keepsReplicas(preview, r.Prefix) {
+		if live >= wanted || keepsReplicas(preview, r.Prefix, live) {
 			continue
 		}
 		source, command := "the replication factor", "balance settings"
@@ -107,11 +107,15 @@ func checkReplicasKept(preview *pontoonpb.PlanReply, named []uint64, settings ma
 	return nil
 }
 
-// keepsReplicas reports whether a preview shows that a prefix loses no replicas.
-func keepsReplicas(preview *pontoonpb.PlanReply, prefix string) bool {
+// keepsReplicas reports whether a preview shows that a prefix loses no replicas, and that the live nodes can hold them
+// all. A preview also counts the replicas on unreachable nodes, which could then never be replaced.
+func keepsReplicas(preview *pontoonpb.PlanReply, prefix string, live int) bool {
 	now, after := preview.GetFaultTolerance().GetRules(), preview.GetFaultToleranceAfter().GetRules()
 	i := slices.IndexFunc(now, func(r *pontoonpb.RuleTolerance) bool { return r.Prefix == prefix })
-	return i >= 0 && len(after) == len(now) && rule.ReplicaLoss(now[i], after[i]) == ""
+	if i < 0 || len(after) != len(now) {
+		return false
+	}
+	return rule.ReplicaLoss(now[i], after[i]) == "" && int(after[i].Replicas) <= live
 }
 
 func (c *change) noteFactor(settings map[string][]byte) {

@@ -16,14 +16,15 @@ func TestDecommissionKeepsReplicas(t *testing.T) {
 		now, after     uint32 // replicas in the preview; 0: it has none
 		want           string
 	}{
-		"rule":              {"uuuuu", "rule/", five, 5, 4, `the rule for "" asks for 5 replicas, but only 4 live nodes`},
-		"setting":           {"uuuuu", "balance", five, 5, 3, "the replication factor asks for 5"},
-		"no preview":        {"uuuuu", "rule/a", `{"prefix":"a","replicas":5}`, 0, 0, `the rule for "a"`},
-		"unusable nodes":    {"uuuuudlx", "rule/", five, 5, 4, "only 4 live nodes"},
-		"enough nodes":      {"uuuuuu", "rule/", five, 0, 0, ""},
-		"nothing to lose":   {"uuuu", "rule/", five, 3, 3, ""},
-		"default":           {"uuu", "", "", 3, 2, ""},
-		"default, one lost": {"uuud", "", "", 3, 2, "asks for 3 replicas"},
+		"rule":               {"uuuuu", "rule/", five, 5, 4, `the rule for "" asks for 5 replicas, but only 4 live nodes`},
+		"setting":            {"uuuuu", "balance", five, 5, 3, "the replication factor asks for 5"},
+		"no preview":         {"uuuuu", "rule/a", `{"prefix":"a","replicas":5}`, 0, 0, `the rule for "a"`},
+		"unusable nodes":     {"uuuuudlx", "rule/", five, 5, 4, "only 4 live nodes"},
+		"enough nodes":       {"uuuuuu", "rule/", five, 0, 0, ""},
+		"nothing to lose":    {"uuuu", "rule/", five, 3, 3, ""},
+		"default":            {"uuu", "", "", 3, 2, ""},
+		"a down node counts": {"uuud", "", "", 3, 3, "only 2 live nodes"},
+		"default, one lost":  {"uuud", "", "", 3, 2, "asks for 3 replicas"},
 	} {
 		p := &pontoonpb.PlanReply{}
 		for id, kind := range tc.nodes {
