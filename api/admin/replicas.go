@@ -62,7 +62,7 @@ func (l *localReplicas) hash(ctx context.Context, q *pontoonpb.HashQuery) *ponto
 }
 
 // estimateVersions is how many versions a node may read for the estimates of one request, in about 100 ms.
-const estimateVersions = 400_000
+const estimateVersions = 200_000
 
 // sizes estimates spans that each lie within a range on this node. It returns nil if it fails for any.
 func (l *localReplicas) sizes(q *pontoonpb.SpanSizes) *pontoonpb.SpanSizes {

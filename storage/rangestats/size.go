@@ -48,8 +48,9 @@ func (t *Table) Measure(spans []ids.Span) (sums []Sum, known bool) {
 
 // Edge is the part of a span that lies in a bucket with other keys, or in an unknown one.
 type Edge struct {
-	Span   ids.Span
-	Bucket Sum
+	Span       ids.Span
+	BucketSpan ids.Span
+	Bucket     Sum
 }
 
 // Within returns the sum of the known buckets that a span covers, and the rest of the span. Unlike Measure, it leaves
@@ -61,7 +62,7 @@ func (t *Table) Within(span ids.Span) (sum Sum, edges []Edge) {
 		if all := t.spanLocked(b.index, b.index+1); span.Covers(all) && b.flags&unknown == 0 {
 			sum.add(b.Sum)
 		} else {
-			edges = append(edges, Edge{Span: all.Intersect(span), Bucket: b.Sum})
+			edges = append(edges, Edge{Span: all.Intersect(span), BucketSpan: all, Bucket: b.Sum})
 		}
 	}
 	return sum, edges
