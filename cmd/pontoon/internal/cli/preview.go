@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -46,16 +48,24 @@ func (o *ConnOptions) previewing() *cobra.Command {
 func (o *ConnOptions) nameCluster(ctx context.Context, cmd *cobra.Command, client *Client) {
 	ctx, cancel := context.WithTimeout(ctx, silentFor+WarningTimeout)
 	defer cancel()
-	id := "unknown"
-	switch members, err := o.conn.Members.MemberList(ctx, &pb.MemberListRequest{}); {
+	where, shown := client.Endpoints()[0], "unknown"
+	switch id, err := o.conn.clusterID(ctx, where); {
 	case err == nil:
-		id = fmt.Sprintf("%x", members.GetHeader().GetClusterId())
+		shown = fmt.Sprintf("%x", id)
 	case answered(err), strings.HasPrefix(Plain(err), unreachable):
 		return // the command fails for the same reason
 	}
-	where := client.Endpoints()[0]
 	if o.contextName != "" {
 		where = o.contextName + " at " + where
 	}
-	fmt.Fprintf(cmd.ErrOrStderr(), "Cluster: %s (ID %s)\n", where, id)
+	fmt.Fprintf(cmd.ErrOrStderr(), "Cluster: %s (ID %s)\n", where, shown)
+}
+
+func (a *Conn) clusterID(ctx context.Context, endpoint string) (uint64, error) {
+	if strings.HasSuffix(endpoint, node.OwnerSocketName) { // which serves the overview even while its node waits for a recovery
+		overview, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
+		return overview.GetClusterId(), err
+	}
+	members, err := a.Members.MemberList(ctx, &pb.MemberListRequest{})
+	return members.GetHeader().GetClusterId(), err
 }
