@@ -32,7 +32,7 @@ func (svc *Services) newAdmin(deps Deps) *admin.Service {
 		Node: svc.self, Timeout: svc.timeout, Tasks: svc.served, Logger: svc.log, Client: svc.client,
 		Directory: svc.dir, Replicas: svc.ranges, Cluster: adminCluster{svc.cluster}, Guard: svc.guard,
 		Placement: svc.placement, Tokens: deps.Tokens, Tenants: deps.Tenants, Watch: deps.Watch, Audit: svc.audit, Memory: svc.memory,
-		Heat: deps.Heat, Wall: deps.Wall, Locks: deps.Locks, Process: deps.Process,
+		Heat: deps.Heat, Wall: deps.Wall, Locks: deps.Locks, Process: deps.Process, Records: deps.Records,
 		Header: svc.header, ClusterError: svc.clusterError, FullNodes: svc.fullNodes, RevisionAt: deps.Store.RevisionAt,
 		PieceBytes: svc.cfg.FirstReadBytes, Usage: &svc.pace.users, Quotas: deps.Quotas, Splits: deps.Splits,
 		Clients: func() []*pontoonpb.MemoryClient {

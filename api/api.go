@@ -206,6 +206,7 @@ type Deps struct {
 	Memory    *budget.Broker
 	Adoptions *gate.Gate
 	Tokens    gate.TokenStore
+	Records   admin.Records
 	Quotas    *quota.Table
 	Tenants   *tenancy.Node
 	Splits    admin.Splits

@@ -92,6 +92,6 @@
 //	sendbuf      the memory of unread responses
 //	usage        attributes a node's load to users
 //
-// It may import router, txn, watch, lease, backup, rangegroup, auth, audit, cluster/adopt, placement/rule, internal and
-// proto.
+// It may import router, txn, watch, lease, backup, rangegroup, auth, audit, cluster/adopt, placement/rule,
+// placement/setting, internal and proto.
 package api

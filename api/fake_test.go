@@ -90,7 +90,7 @@ func (n *fakeNode) newDeps(t testing.TB) Deps {
 	return Deps{
 		Ranges: n, Directory: fakeDirectory{n.c.Cluster}, Cluster: fakeBook{n}, Store: fakeStore{n.ID},
 		Txner: clienttest.NoTxns{}, Leases: leases, Watch: noWatches{}, Backup: noBackup{}, Audit: log,
-		Placement: newFakePlacement(n.c), Tokens: newFakePlacement(n.c), Splits: n,
+		Placement: newFakePlacement(n.c), Tokens: newFakePlacement(n.c), Records: fakeRecords{}, Splits: n,
 		Auth:    &Auth{Store: guardtest.New(t).Node(), Tokens: guardtest.Tokens(t), Passwords: guardtest.Passwords()},
 		Tenants: &tenancy.Node{Placement: noTenants{}, Floors: tenancy.NewFloors(noTenants{})},
 		Memory:  memory, Adoptions: adoptions, Quotas: &quota.Table{}, Heat: &heat.Ring{},

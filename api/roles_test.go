@@ -25,13 +25,14 @@ var leastRole = map[string][]string{
 	auth.OperatorRole: {
 		"Admin/Heat", "Admin/Slow", "Admin/Watchers", "Admin/Transactions", "Admin/NodeDebug", "Admin/NodeLog",
 		"Admin/RangeSplit", "Admin/RangeMerge", "Admin/RangeTransfer", "Admin/RangeMove", "Admin/RangeCheck",
-		"Admin/NodeState", "Admin/JobEnd", "Admin/SettingPut",
+		"Admin/NodeState", "Admin/JobEnd", "Admin/SettingPut", "Admin/BalanceSet", "Admin/RuleSet",
 		"Usage/UserUsage", "Namespaces/NamespaceList", "Tenants/TenantList",
 		"Maintenance/MoveLeader", "Maintenance/Defragment",
 	},
 	// These reveal values or others' activity, grant access, destroy data or cannot be undone.
 	"root": {
 		"Admin/Keys", "Admin/Audit", "Admin/SnapshotSave", "Admin/FinishUpgrade", "Recovery/RecoveryPlan", "Recovery/RangeRecover",
+		"Admin/QuotaSet", "Admin/BackupSchedule", "Admin/BackupStart", "Admin/BackupStatus", "Admin/AdoptionRelease",
 		"LeaseOwners/ListOwned", "LeaseOwners/GrantOwned", "LeaseOwners/RevokeOwned",
 		"Namespaces/NamespaceSet", "Namespaces/NamespaceRemove",
 		"Tenants/TenantCreate", "Tenants/TenantDelete", "Tenants/TenantForget", "Tenants/TenantRaiseStart",

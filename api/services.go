@@ -182,6 +182,9 @@ func (svc *Services) Maintenance() pb.MaintenanceServer { return &maintenanceSer
 // Admin returns the service for operators.
 func (svc *Services) Admin() pontoonpb.AdminServer { return &adminServer{svc.admin, svc} }
 
+// Tenants returns the Tenants service.
+func (svc *Services) Tenants() pontoonpb.TenantsServer { return svc.tenants }
+
 // fill completes the header of a response that has its revision already.
 func (svc *Services) fill(h *pb.ResponseHeader) {
 	h.ClusterId = svc.cfg.ClusterID

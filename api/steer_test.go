@@ -78,8 +78,6 @@ func (f *fakePlacement) PutSettingWithToken(ctx context.Context, name string, va
 	return f.PutSetting(ctx, name, value)
 }
 
-func (f *fakePlacement) NoteSetting(context.Context, string, []byte, string) error { return f.err }
-
 func (f *fakePlacement) SetLabels(context.Context, ids.NodeID, map[string]string) error { return f.err }
 
 func (f *fakePlacement) Judge(context.Context, pontoonpb.AdminServer, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
@@ -294,10 +292,7 @@ func TestNodeStates(t *testing.T) {
 func TestPlacementAnswers(t *testing.T) {
 	_, st, admin := newAdmin(t, 1)
 	ctx := t.Context()
-	st.set["b"], st.set["a"] = []byte("2"), []byte("1")
-	if _, err := admin.SettingPut(ctx, &pontoonpb.SettingRecord{Name: "c", Value: []byte("3")}); err != nil {
-		t.Error(err)
-	}
+	st.set = map[string][]byte{"b": []byte("2"), "a": []byte("1"), "c": []byte("3"), "backup/secret": []byte("hidden")}
 	if all, err := admin.Settings(ctx, &pontoonpb.SettingsRequest{}); err != nil || len(all.Settings) != 3 || all.Settings[0].Name != "a" {
 		t.Errorf("settings: %v, %v", all, err)
 	}

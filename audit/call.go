@@ -115,6 +115,7 @@ var levels = map[string]Level{
 	"Admin/Memory":       Off,
 	"Admin/Plan":         Off,
 	"Admin/Settings":     Off,
+	"Admin/BackupStatus": Off,
 	"Admin/Overview":     Off,
 	"Admin/Ranges":       Off,
 	"Admin/Keys":         Off,

@@ -211,8 +211,12 @@ func (p *planter) fillField(m protoreflect.Message, f protoreflect.FieldDescript
 	}
 	switch {
 	case f.IsMap():
-		k := protoreflect.ValueOfString(p.secret(path)).MapKey() // no map has other keys or values yet
-		m.Mutable(f).Map().Set(k, protoreflect.ValueOfString(p.secret(path)))
+		k := protoreflect.ValueOfString(p.secret(path)).MapKey() // no map has other keys yet
+		v := m.Mutable(f).Map().NewValue()
+		if f.MapValue().Kind() == protoreflect.StringKind {
+			v = protoreflect.ValueOfString(p.secret(path))
+		}
+		m.Mutable(f).Map().Set(k, v)
 	case f.IsList() && f.Kind() == protoreflect.MessageKind && f.Message().Oneofs().Len() > 0:
 		each := f.Message().Oneofs().Get(0).Fields() // an element for each alternative
 		for i := range each.Len() {

@@ -30,6 +30,9 @@ var (
 // of its own, so that the limit on texts does not cut off the later ones.
 func (s *subject) describeSetting(r *pontoonpb.SettingRecord) {
 	s.say("setting", withoutCredentials(r.Name))
+	if r.Force {
+		s.say("force", "true")
+	}
 	var fields map[string]json.RawMessage
 	switch {
 	case len(r.Value) == 0:
@@ -39,11 +42,27 @@ func (s *subject) describeSetting(r *pontoonpb.SettingRecord) {
 	case json.Unmarshal(r.Value, &fields) != nil || len(fields) == 0:
 		s.say("value", fieldText("", r.Value))
 	default:
-		names := slices.Sorted(maps.Keys(fields))
-		names = slices.DeleteFunc(names, func(name string) bool { return !fieldName.MatchString(name) })
-		for _, name := range names[:min(len(names), fieldsMax)] {
+		for _, name := range fieldNames(fields) {
 			s.say("value."+name, fieldText(name, fields[name]))
 		}
+	}
+}
+
+func fieldNames(fields map[string]json.RawMessage) []string {
+	names := slices.Sorted(maps.Keys(fields))
+	names = slices.DeleteFunc(names, func(name string) bool { return !fieldName.MatchString(name) })
+	return names[:min(len(names), fieldsMax)]
+}
+
+// describeFields records the fields that a typed change of settings names, and each entry of its maps.
+func (s *subject) describeFields(name string, value json.RawMessage) {
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(value, &fields) != nil {
+		compact, _ := json.Marshal(value) // protojson adds random spaces
+		s.say(name, strings.ReplaceAll(withoutCredentials(string(compact)), `"`, ""))
+	}
+	for _, field := range fieldNames(fields) {
+		s.describeFields(strings.TrimPrefix(name+"."+field, "."), fields[field])
 	}
 }
 

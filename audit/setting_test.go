@@ -46,3 +46,18 @@ func TestCheckMethod(t *testing.T) {
 		}
 	}
 }
+
+func TestTypedChangesAreDescribed(t *testing.T) {
+	for want, req := range map[string]any{
+		"force true pause [hot,merge] settings.replicas 5": &pontoonpb.BalanceSetRequest{
+			Settings: map[string]string{"replicas": "5"}, Pause: []string{"hot", "merge"}, Force: true,
+		},
+		"keepMs 0 location s3://b/p": &pontoonpb.BackupScheduleRequest{Location: "s3://id:hunter2@b/p?key=hunter2", KeepMs: new(int64(0))},
+	} {
+		var s subject
+		s.describe(req, nil)
+		if got := strings.Join(s.facts, " "); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}

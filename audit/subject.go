@@ -11,6 +11,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 )
 
 // textMax is how many bytes of a key or name a record has.
@@ -232,6 +234,12 @@ func (s *subject) describeAdmin(req any) {
 		s.say("job", strconv.FormatUint(r.Id, 10))
 	case *pontoonpb.SettingRecord:
 		s.describeSetting(r)
+	case *pontoonpb.BalanceSetRequest, *pontoonpb.RuleSetRequest, *pontoonpb.QuotaSetRequest, *pontoonpb.BackupScheduleRequest,
+		*pontoonpb.BackupStartRequest:
+		text, _ := protojson.Marshal(r.(proto.Message)) // a request that was decoded has a JSON form
+		s.describeFields("", text)
+	case *pontoonpb.AdoptionReleaseRequest:
+		s.say("leases", strconv.Itoa(len(r.Leases)), "revoke", strconv.FormatBool(r.Revoke))
 	case *pontoonpb.NodeLogRequest:
 		s.say("node", nodeText(r.Node), "level", r.Level)
 	case *pontoonpb.NodeDebugRequest:

@@ -81,6 +81,12 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		done(nil, status.Error(codes.Unimplemented, "pontoon: unknown placement call: upgrade this node"))
 		return
 	}
+	if condition := c.GetSettingsCondition(); condition != nil && c.GetPutSetting() != nil {
+		s.enqueue(proposal{command: command, condition: condition, done: func(r catalog.Result) {
+			done(&pontoonpb.PlacementReply{SettingsChecked: true}, r.Err)
+		}})
+		return
+	}
 	if n := c.GetRegisterNode(); n != nil {
 		s.reports.registering(s.cfg.Clock.Now(), n)
 	}
@@ -98,6 +104,11 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 }
 
 func (s *Service) checkSettingsOf(c *pontoonpb.PlacementCall) error {
+	for _, set := range c.GetSettingsCondition().GetMore() {
+		if err := s.checkSetting(set); err != nil {
+			return err
+		}
+	}
 	if set := c.GetPutSetting(); set != nil {
 		return s.checkSetting(set)
 	}

@@ -38,7 +38,7 @@
 //	agent      the half of placement that every node has: it makes the reports and executes the steps
 //	inventory  how a node and the leader compare the node's replicas
 //	rule       placement rules
-//	setting    the names, defaults and limits of the cluster settings
+//	setting    the tables of the stored records and of the rebalancing settings
 //	overview   the health report that operators read
 //	gossip     spreads hints between nodes
 //	internal   data structures of the above

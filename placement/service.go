@@ -99,6 +99,8 @@ type proposal struct {
 	read     bool
 	step     *decider.Request
 	done     func(catalog.Result)
+
+	condition *pontoonpb.SettingsCondition // of a command that puts a setting; nil: none
 }
 
 // waiter waits for a log entry to be applied.
@@ -106,6 +108,7 @@ type waiter struct {
 	term      uint64
 	replicas  bool // the entry is expected to be a configuration change
 	nodeState bool // the entry sets the state of a node without a condition
+	settings  bool // the entry may change settings
 	done      func(catalog.Result)
 }
 

@@ -76,6 +76,10 @@ func (s stateMachine) Process(g *multiraft.Group) bool {
 }
 
 func (s stateMachine) proposeOne(g *multiraft.Group, p proposal) {
+	if p.condition != nil {
+		s.proposeSettings(g, p)
+		return
+	}
 	if p.step != nil {
 		s.serveStep(g, p.step)
 		return
@@ -106,7 +110,9 @@ func (s stateMachine) proposeCommand(g *multiraft.Group, p proposal) {
 		p.done(catalog.Result{Err: s.notLeader()})
 		return
 	}
-	s.waiters[index] = waiter{term: s.term, nodeState: p.command.GetSetNodeState() != nil, done: p.done}
+	s.waiters[index] = waiter{
+		term: s.term, nodeState: p.command.GetSetNodeState() != nil, settings: changesSettings(p.command), done: p.done,
+	}
 }
 
 func (s stateMachine) proposeReplicas(g *multiraft.Group, p proposal) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -283,7 +284,9 @@ func (s *Service) Settings(ctx context.Context, r *pontoonpb.SettingsRequest) (*
 		all, err := read(ctx)
 		resp := &pontoonpb.SettingsResponse{}
 		for name, value := range all {
-			resp.Settings = append(resp.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})
+			if setting.RecordOf(name).Read != setting.Nobody {
+				resp.Settings = append(resp.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})
+			}
 		}
 		slices.SortFunc(resp.Settings, func(a, b *pontoonpb.SettingRecord) int { return strings.Compare(a.Name, b.Name) })
 		return resp, err
@@ -292,19 +295,14 @@ func (s *Service) Settings(ctx context.Context, r *pontoonpb.SettingsRequest) (*
 
 // SettingPut implements pontoonpb.AdminServer.
 func (s *Service) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord) (*pontoonpb.Recorded, error) {
-	user := s.deps.Guard.User(ctx)
-	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+	return askPlacement(ctx, s, func(ctx context.Context, _ PlacementAdmin) (*pontoonpb.Recorded, error) {
 		if r.Tenant != nil {
 			return &pontoonpb.Recorded{}, s.putTenantQuota(ctx, r)
 		}
 		if r.FencingToken != 0 {
 			return &pontoonpb.Recorded{}, s.putWithToken(ctx, r)
 		}
-		err := p.PutSetting(ctx, r.Name, r.Value)
-		if err == nil {
-			err = p.NoteSetting(ctx, r.Name, r.Value, user)
-		}
-		return &pontoonpb.Recorded{}, err
+		return &pontoonpb.Recorded{}, s.deps.Records.SettingPut(ctx, s.caller(ctx), r)
 	})
 }
 

@@ -23,8 +23,6 @@ type Overviews interface {
 	RangesAlone(r *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error)
 	// Judge previews the state of nodes that q supposes, and adds the verdict. It learns about the cluster from queries.
 	Judge(ctx context.Context, queries pontoonpb.AdminServer, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
-	// NoteSetting is called when an operator has changed a setting. user may be empty.
-	NoteSetting(ctx context.Context, name string, value []byte, user string) error
 }
 
 // leaderWait is how long the placement leader may take to return an overview. If no leader is known, electionWait is

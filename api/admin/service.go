@@ -61,6 +61,7 @@ type Deps struct {
 
 	Placement PlacementAdmin
 	Tokens    gate.TokenStore
+	Records   Records
 	Tenants   *tenancy.Node
 	Watch     Watchers
 	Audit     *audit.Log

@@ -21,7 +21,7 @@ var responses = []proto.Message{
 	&pontoonpb.HeatRequest{}, &pontoonpb.HeatResponse{}, &pontoonpb.SlowResponse{}, &pontoonpb.WatchersResponse{},
 	&pontoonpb.TransactionsResponse{}, &pontoonpb.SettingsResponse{}, &pontoonpb.AuditResponse{},
 	&pontoonpb.MemoryResponse{}, &pontoonpb.UserUsageResponse{}, &pb.RangeResponse{}, &pb.LeaseTimeToLiveResponse{},
-	&pontoonpb.TenantListResponse{},
+	&pontoonpb.TenantListResponse{}, &pontoonpb.BalanceSetResponse{},
 }
 
 // alwaysSet lists the fields that the server never leaves at their zero value. JSON omits any other field then.

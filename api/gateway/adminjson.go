@@ -48,11 +48,13 @@ func handleService(mux *gw.ServeMux, conn grpc.ClientConnInterface, service prot
 	return nil
 }
 
-// checkRemoval rejects unknown fields in the removal of a setting. Other requests ignore them, as etcd's do. But a
-// removal is a request without a value, so a misspelled "value" would remove the setting.
-func checkRemoval(text []byte, req proto.Message) error {
-	if record, ok := req.(*pontoonpb.SettingRecord); ok && len(record.Value) == 0 {
-		return protojson.Unmarshal(text, record)
+// checkFields rejects unknown fields in the typed changes of settings, where a misspelled "preview" would make the change, and
+// in the removal of a setting, which a misspelled "value" would become. Other requests ignore them, as etcd's do.
+func checkFields(text []byte, req proto.Message) error {
+	record, isRecord := req.(*pontoonpb.SettingRecord)
+	isTyped := req.ProtoReflect().Descriptor().ParentFile() == pontoonpb.File_settings_proto
+	if isTyped || isRecord && len(record.Value) == 0 {
+		return protojson.Unmarshal(text, req)
 	}
 	return nil
 }

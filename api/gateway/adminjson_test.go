@@ -26,6 +26,8 @@ func TestUnknownJSONFields(t *testing.T) {
 		{AdminPath + "setting/put", `{"name":"quota/prefix//u/","vaule":"e30="}`, "vaule"},
 		{AdminPath + "setting/put", `{"name":"quota/prefix//u/","value":"e30=","extra":1}`, ""},
 		{AdminPath + "setting/put", `{"name":"quota/prefix//u/"}`, ""},
+		{AdminPath + "balance/set", `{"pause":["hot"],"dryRun":true}`, "dryRun"},
+		{AdminPath + "balance/set", `{"pause":["hot"],"preview":true}`, ""},
 		{AdminPath + "range/move", `{"range_id":"3","pinSeconds":1}`, ""},
 		{AdminPath + "finish/upgrade", ``, ""},
 		{AdminPath + "overview", `{"extra":1}`, ""},

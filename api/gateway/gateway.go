@@ -116,7 +116,7 @@ func (j boundedJSON) NewDecoder(r io.Reader) gw.Decoder {
 		if err := j.UnmarshalOptions.Unmarshal(text, m); err != nil {
 			return err
 		}
-		return checkRemoval(text, m)
+		return checkFields(text, m)
 	})
 }
 

@@ -3,8 +3,7 @@ package guard
 import (
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
-	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -31,13 +30,7 @@ var operatorFields = map[protoreflect.Name][]protoreflect.Name{
 		"history", "history_since_unix_ms", "range_limit",
 	},
 	"SetNodeState":  {"node", "state", "others", "labels", "best_effort"},
-	"SettingRecord": {"name", "value"},
-}
-
-// operatorMaySet reports whether a setting is about placement. Others can send data away (backups), or block writers
-// (quotas and adoptions).
-func operatorMaySet(setting string) bool {
-	return slices.Contains(viewerSettings, setting) || rule.IsChange(setting)
+	"SettingRecord": {"name", "value", "force"}, // this force only skips the forecast of disk space
 }
 
 // checkOperatorRequest returns why an operator may not make a request to one of its methods. A preview has the same limits
@@ -47,13 +40,13 @@ func checkOperatorRequest(req any) error {
 	case *pontoonpb.SetNodeState:
 		return checkOperatorFields(r)
 	case *pontoonpb.SettingRecord:
-		if !operatorMaySet(r.GetName()) {
+		if setting.RecordOf(r.GetName()).Change > setting.Operator {
 			return status.Errorf(codes.PermissionDenied, "pontoon: permission denied: the setting %.80q requires the root role", r.GetName())
 		}
 		return checkOperatorFields(r)
 	case *pontoonpb.PlanQuery:
-		for _, setting := range slices.Concat(r.GetSupposeSettings(), r.GetRules().GetSuppose()) {
-			if err := checkOperatorRequest(setting); err != nil {
+		for _, supposed := range slices.Concat(r.GetSupposeSettings(), r.GetRules().GetSuppose()) {
+			if err := checkOperatorRequest(supposed); err != nil {
 				return err
 			}
 		}
@@ -86,7 +79,7 @@ func restrictResult(resp any, err error) (any, error) {
 	case *pontoonpb.SettingsResponse:
 		r = proto.CloneOf(r)
 		r.Settings = slices.DeleteFunc(r.Settings, func(s *pontoonpb.SettingRecord) bool {
-			return !operatorMaySet(s.Name) && !quota.IsSetting(s.Name) // other settings may hold anything
+			return setting.RecordOf(s.Name).Read > setting.Operator
 		})
 		r.Partial = true
 		return r, nil

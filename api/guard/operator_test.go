@@ -57,12 +57,15 @@ func TestOperatorRequests(t *testing.T) {
 
 // TestOperatorFields: a new field of these requests needs a decision, or else commands would fail for operators.
 func TestOperatorFields(t *testing.T) {
-	rootOnly := []protoreflect.Name{"starting", "joined", "force", "fencing_token", "tenant"}
+	rootOnly := []protoreflect.FullName{
+		"pontoonpb.PlanQuery.starting", "pontoonpb.PlanQuery.joined", "pontoonpb.SetNodeState.force",
+		"pontoonpb.SettingRecord.fencing_token", "pontoonpb.SettingRecord.tenant",
+	}
 	for _, m := range []proto.Message{&pontoonpb.PlanQuery{}, &pontoonpb.SetNodeState{}, &pontoonpb.SettingRecord{}} {
 		message := m.ProtoReflect().Descriptor()
 		for i := range message.Fields().Len() {
 			field := message.Fields().Get(i)
-			if slices.Contains(operatorFields[message.Name()], field.Name()) == slices.Contains(rootOnly, field.Name()) {
+			if slices.Contains(operatorFields[message.Name()], field.Name()) == slices.Contains(rootOnly, field.FullName()) {
 				t.Errorf("%s must be either in operatorFields or in rootOnly", field.FullName())
 			}
 		}

@@ -130,6 +130,14 @@ var rules = map[string]*Rule{
 	pontoonpb.Admin_SettingPut_FullMethodName:    {operator, nil},
 	pontoonpb.Admin_FinishUpgrade_FullMethodName: {root, nil},
 
+	pontoonpb.Admin_BalanceSet_FullMethodName:      {operator, nil},
+	pontoonpb.Admin_RuleSet_FullMethodName:         {operator, nil},
+	pontoonpb.Admin_QuotaSet_FullMethodName:        {root, nil},
+	pontoonpb.Admin_BackupSchedule_FullMethodName:  {root, nil},
+	pontoonpb.Admin_BackupStart_FullMethodName:     {root, nil},
+	pontoonpb.Admin_BackupStatus_FullMethodName:    {root, nil},
+	pontoonpb.Admin_AdoptionRelease_FullMethodName: {root, nil},
+
 	pontoonpb.Usage_UserUsage_FullMethodName:       {operator, nil},
 	pontoonpb.Recovery_RecoveryPlan_FullMethodName: {root, nil},
 	pontoonpb.Recovery_RangeRecover_FullMethodName: {root, nil},

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/status"
@@ -48,9 +49,6 @@ func KeysHidden(ctx context.Context) bool { return limitedTo(ctx) == viewer }
 // hidden replaces a key that a viewer may not see.
 const hidden = "(hidden)"
 
-// viewerSettings are the cluster settings that a viewer may see. Others name quota prefixes and users.
-var viewerSettings = []string{"balance", "leaders", "paused", "replication"}
-
 // RedactResult returns the result of a call as a viewer may see it.
 func RedactResult(resp any, err error) (any, error) {
 	if err != nil {
@@ -63,7 +61,7 @@ func RedactResult(resp any, err error) (any, error) {
 	switch m := m.(type) {
 	case *pontoonpb.SettingsResponse:
 		m.Settings = slices.DeleteFunc(m.Settings, func(s *pontoonpb.SettingRecord) bool {
-			return !slices.Contains(viewerSettings, s.Name)
+			return setting.RecordOf(s.Name).Read > setting.Viewer
 		})
 		m.Partial = true
 		return m, nil

@@ -331,6 +331,14 @@ func (f *fake) serve(req any) (proto.Message, error) {
 			f.tokens[r.Name] = r.FencingToken
 		}
 		f.set(r.Name, r.Value)
+	case *pontoonpb.AdoptionReleaseRequest:
+		for _, l := range r.Leases {
+			if held := f.leases[l.Id] == l.HeldTtl; held && r.Revoke {
+				f.revoke(l.Id)
+			} else if held {
+				f.leases[l.Id] = max(l.Ttl, 1)
+			}
+		}
 	}
 	return f.serveTenants(req)
 }
@@ -339,15 +347,6 @@ func (f *fake) set(name string, value []byte) {
 	switch name {
 	case gate.RevisionSetting:
 		f.revision = max(f.revision, gate.ParseRevision(value))
-	case gate.ReleaseSetting:
-		r, _ := gate.ParseRelease(value)
-		for _, h := range r.Leases {
-			if held := f.leases[h.ID] == h.HeldTTL; held && r.Revoke {
-				f.revoke(h.ID)
-			} else if held {
-				f.leases[h.ID] = max(h.TTL, 1)
-			}
-		}
 	default:
 		if strings.HasPrefix(name, gate.PartialSetting) {
 			f.partial[name] = len(value) > 0
@@ -360,9 +359,8 @@ func (f *fake) set(name string, value []byte) {
 }
 
 func revokes(req any) bool {
-	setting, _ := req.(*pontoonpb.SettingRecord)
-	r, err := gate.ParseRelease(setting.GetValue())
-	return err == nil && r.Revoke
+	r, _ := req.(*pontoonpb.AdoptionReleaseRequest)
+	return r.GetRevoke()
 }
 
 // changesPrefix reports whether a request closes or opens a prefix of the destination.

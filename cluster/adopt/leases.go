@@ -312,7 +312,7 @@ func (s *session) releaseLeases(ctx context.Context, ids []int64) error {
 func (s *session) release(ctx context.Context, holds []gate.Hold, revoke bool) error {
 	batches := slices.Collect(slices.Chunk(holds, gate.ReleaseMax))
 	_, err := concurrently(ctx, batches, releaseCallsMax, func(ctx context.Context, batch []gate.Hold) (any, error) {
-		return nil, s.dst.set(ctx, gate.ReleaseSetting, encode(gate.Release{Leases: batch, Revoke: revoke}))
+		return nil, s.dst.release(ctx, batch, revoke)
 	})
 	return err
 }

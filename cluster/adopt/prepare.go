@@ -202,7 +202,7 @@ func (a *Adopter) checkVacant(ctx context.Context, spec *Spec) (revision int64, 
 // Create stores a new adoption. Follow does the work.
 func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 	// An empty release has no effect, but fails if the user or the cluster could not complete an adoption.
-	if err := a.destination("").set(ctx, gate.ReleaseSetting, encode(gate.Release{})); err != nil {
+	if err := a.destination("").release(ctx, nil, false); err != nil {
 		return err
 	}
 	if err := a.checkTargets(ctx, p.Hiding.Tenants); err != nil {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/upgraded"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -107,6 +108,16 @@ func (s *store) version(ctx context.Context) (minor, patch int, _ error) {
 // set changes a cluster setting of a Pontoon.
 func (s *store) set(ctx context.Context, name string, value []byte) error {
 	_, err := pontoonpb.NewAdminClient(s.conn).SettingPut(ctx, &pontoonpb.SettingRecord{Name: name, Value: value})
+	return err
+}
+
+// release gives held leases of a Pontoon their real TTLs, or revokes them.
+func (s *store) release(ctx context.Context, holds []gate.Hold, revoke bool) error {
+	r := &pontoonpb.AdoptionReleaseRequest{Revoke: revoke}
+	for _, h := range holds {
+		r.Leases = append(r.Leases, &pontoonpb.HeldLease{Id: h.ID, HeldTtl: h.HeldTTL, Ttl: h.TTL})
+	}
+	_, err := upgraded.Call(ctx, pontoonpb.NewAdminClient(s.conn).AdoptionRelease, r)
 	return err
 }
 

@@ -52,8 +52,8 @@ func TestRuleCommands(t *testing.T) {
 	r.says(`1 replica now, 1 afterwards`, 0, "cluster", "settings", "replication=", "--dry-run")
 	r.says(`already has these rules`, 0, "rule", "set", "--file", file(r.does(0, "rule", "list", "-o", "yaml")))
 	r.does(0, "rule", "set", "/a/", "--require=disk=ssd", "--yes")
-	r.says(`setting=rules .*/a/.*role=events`, 0, "audit", "--method=SettingPut")
-	r.says(`setting=rule//a/ .*value.require=\[disk=ssd\]`, 0, "audit", "--method=SettingPut")
+	r.says(`set=.*prefix:/a/,require:\[role=events\]`, 0, "audit", "--method=RuleSet")
+	r.says(`set=.*prefix:/a/,require:\[disk=ssd\]`, 0, "audit", "--method=RuleSet")
 
 	// The first removal takes the decoded prefix, and the second the literal one that an earlier release would have stored.
 	for _, prefix := range []string{`/bin/\x00`, `"/bin/\\x00"`} {

@@ -222,7 +222,7 @@ test('the audit log is filtered by method and prefix', async () => {
   const methods = async () => [...new Set((await cells('Audit log')).map((r) => r[2]))]
   assert.ok((await methods()).length > 1)
   for (const [method, prefix, want] of [
-    ['SettingPut', '', 'Admin/SettingPut'],
+    ['BalanceSet', '', 'Admin/BalanceSet'],
     ['', '/keyboard', 'Admin/RangeSplit'],
   ]) {
     await page.getByLabel('Method').fill(method)

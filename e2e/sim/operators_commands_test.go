@@ -140,6 +140,7 @@ func (w *world) setReplicas() (*pontoonpb.FaultTolerance, bool) {
 	w.Logf("replicas=%d", w.replicas)
 	set := &pontoonpb.SettingRecord{Name: "balance", Value: fmt.Appendf(nil, `{"replicas": %d}`, w.replicas)}
 	p := w.preview(&pontoonpb.PlanQuery{SupposeSettings: []*pontoonpb.SettingRecord{set}})
+	set.Force = true
 	w.must(errorOf(ask(w, pontoonpb.AdminServer.SettingPut, set)))
 	return p.FaultToleranceAfter, true
 }
@@ -174,6 +175,7 @@ func (w *world) removeRule() (*pontoonpb.FaultTolerance, bool) {
 func (w *world) putRule(set *pontoonpb.SettingRecord) *pontoonpb.FaultTolerance {
 	w.Logf("%s = %s", set.Name, set.Value)
 	p := w.preview(&pontoonpb.PlanQuery{Rules: &pontoonpb.RuleQuery{Suppose: []*pontoonpb.SettingRecord{set}}})
+	set.Force = true
 	w.must(errorOf(ask(w, pontoonpb.AdminServer.SettingPut, set)))
 	return w.promiseIn(p.Rules.Effects)
 }

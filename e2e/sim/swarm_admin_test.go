@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	backups "github.com/pontoon-kv/pontoon/backup/archive"
@@ -23,8 +24,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
+// putSetting forces the change, because the disks of some runs are too tight for the forecast.
 func (r *swarmRun) putSetting(ctx context.Context, n *Node, name string, value []byte) error {
-	_, err := r.at(n).admin().SettingPut(ctx, &pontoonpb.SettingRecord{Name: name, Value: value})
+	_, err := r.at(n).admin().SettingPut(ctx, &pontoonpb.SettingRecord{Name: name, Value: value, Force: true})
 	r.c.Logf("set %s to %s: %v", name, value, err)
 	return err
 }
@@ -40,8 +42,12 @@ func (r *swarmRun) changeRules() {
 	r.every(5*time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
 		factor := min(oneOf(rng, 1, 2, 3, 3, 4, 5, 5), len(r.c.staying()))
 		if rng.IntN(4) == 0 {
-			field, snapshotRate := oneOf(rng, "Replicas", "PlacementReplicas"), factor<<23
-			_ = r.putSetting(ctx, n, "balance", fmt.Appendf(nil, `{%q:%d,"snapshotRate":%d}`, field, factor|1, snapshotRate))
+			factors := map[string]string{"replicas": "", "placementReplicas": ""}
+			factors[oneOf(rng, "replicas", "placementReplicas")] = fmt.Sprint(factor | 1)
+			var wg sync.WaitGroup // two operators at once, so that one finds the record changed
+			wg.Go(func() { r.setBalance(ctx, n, factors) })
+			r.setBalance(ctx, n, map[string]string{"snapshotRate": fmt.Sprint(factor << 23)})
+			wg.Wait()
 			return
 		}
 		set := rule.Rule{Prefix: oneOf(rng, prefixes...), Replicas: factor}
@@ -56,6 +62,11 @@ func (r *swarmRun) changeRules() {
 			r.mustPutSetting((&rule.Rule{Prefix: prefix}).Setting(), nil)
 		}
 	})
+}
+
+func (r *swarmRun) setBalance(ctx context.Context, n *Node, settings map[string]string) {
+	_, err := r.at(n).admin().BalanceSet(ctx, &pontoonpb.BalanceSetRequest{Settings: settings, Force: true})
+	r.c.Logf("set %v: %v", settings, err)
 }
 
 // forbidBriefly sets a strict rule that excludes a node, and gives the planner time to act on it. The caller replaces the

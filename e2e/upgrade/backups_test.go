@@ -23,6 +23,7 @@ func TestRollingUpgrade(t *testing.T) {
 		backUp(upgraded)
 		c.try(upgraded, "snapshot", "save", filepath.Join(t.TempDir(), "snapshot.db"))
 		c.try(upgraded, "quota", "set", "/tenant/", "--keys", "1000")
+		c.changeWithBothReleases(upgraded)
 		c.try(upgraded, "range", "split", "k/load/3", "--yes")
 		c.try(upgraded, "range", "merge", "k", "--yes")
 		switch {
@@ -41,4 +42,18 @@ func TestRollingUpgrade(t *testing.T) {
 		backUp(c.Nodes)
 		c.well()
 	})
+}
+
+// changeWithBothReleases changes one record with the commands of both releases. The new one has to find an upgraded node.
+func (c *cluster) changeWithBothReleases(upgraded []*proc.Node) {
+	c.t.Helper()
+	if _, err := c.command(c.last, upgraded, "balance", "pause", "hot", "--yes"); err != nil {
+		c.t.Error(err)
+	}
+	c.try(c.Nodes, "balance", "settings", "stepsMax=900", "--yes")
+	out, err := c.command(c.last, c.Nodes, "balance", "resume", "merge", "--dry-run")
+	if err != nil || !strings.Contains(out, "after this change: hot.") {
+		c.t.Errorf("the pause is gone: %v\n%s", err, out)
+	}
+	c.try(upgraded, "balance", "resume", "--yes")
 }

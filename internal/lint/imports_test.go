@@ -19,13 +19,13 @@ var packages = map[string][]string{
 	"e2e":    {anyFolder},
 	"deploy": {anyFolder},
 	"api": {
-		"api", "cluster/adopt", "router", "placement/rule", "audit", "auth", "backup", "rangegroup",
+		"api", "cluster/adopt", "router", "placement/rule", "placement/setting", "audit", "auth", "backup", "rangegroup",
 		"txn", "watch", "lease", "proto",
 	},
 	"cluster":          {"backup", "lease", "placement", "rangegroup", "multiraft", "storage", "proto"},
 	"api/carry":        {"api/grpcserver", "api/intake", "proto"},
 	"api/grpcserver":   {"api/intake"},
-	"api/guard":        {"router", "api/sniff", "placement/rule", "auth", "lease", "rangegroup/eval", "proto"},
+	"api/guard":        {"router", "api/sniff", "placement/setting", "auth", "lease", "rangegroup/eval", "proto"},
 	"router/rangefeed": {"router", "auth", "rangegroup", "watch", "proto"},
 	"router":           {"auth", "rangegroup", "proto"},
 

@@ -346,16 +346,3 @@ func TestHistory(t *testing.T) {
 		t.Errorf("%d events are kept, from %s on", len(got), got[0].Text)
 	}
 }
-
-func TestNotePaused(t *testing.T) {
-	first := NotePaused(nil, map[string]bool{"merge": true, "hot": false}, PausedBy{"root", 1})
-	if want := `{"merge":{"user":"root","unix":1}}`; string(first) != want {
-		t.Errorf("%s, want %s", first, want)
-	}
-	if again := NotePaused(first, map[string]bool{"merge": true}, PausedBy{"alice", 2}); again != nil {
-		t.Errorf("the same schedulers are paused, and it is noted: %s", again)
-	}
-	if end := NotePaused(first, nil, PausedBy{"alice", 2}); string(end) != "{}" {
-		t.Errorf("after the end: %s", end)
-	}
-}

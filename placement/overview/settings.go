@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -58,40 +58,10 @@ func (s *State) oddOnes(c corruptRange) string {
 	return " on " + listed(names)
 }
 
-// PausedSetting is the name of the setting that says which user has paused a scheduler, and when. It is a
-// JSON object with a PausedBy for each.
-const PausedSetting = "paused"
-
-// PausedBy says which user has paused a scheduler, and when.
-type PausedBy struct {
-	User string `json:"user,omitempty"`
-	Unix int64  `json:"unix"`
-}
-
-// NotePaused returns the new value of PausedSetting after a change of the schedulers that are paused. It
-// is nil if nothing changes.
-func NotePaused(old []byte, paused map[string]bool, by PausedBy) []byte {
-	was, now := map[string]PausedBy{}, map[string]PausedBy{}
-	_ = json.Unmarshal(old, &was) // what cannot be read is unknown
-	for name, is := range paused {
-		if is {
-			now[name] = by
-		}
-		if known, ok := was[name]; is && ok {
-			now[name] = known
-		}
-	}
-	if maps.Equal(was, now) {
-		return nil
-	}
-	value, _ := json.Marshal(now) // texts and numbers always have a JSON form
-	return value
-}
-
 // paused returns the schedulers that an operator has paused, in their order.
 func (s *State) paused() (out []*pontoonpb.Paused) {
-	by := map[string]PausedBy{}
-	_ = json.Unmarshal(s.Settings[PausedSetting], &by)
+	by := map[string]setting.PausedBy{}
+	_ = json.Unmarshal(s.Settings[setting.Paused], &by)
 	for _, name := range balancer.Schedulers() {
 		if !s.Cluster.Settings.Paused[name] {
 			continue

@@ -8,10 +8,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
+	"time"
 	"unicode/utf8"
 
-	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"google.golang.org/grpc/codes"
@@ -32,19 +31,25 @@ func Check(name string, value []byte) error {
 	if name == "" || !utf8.ValidString(name) {
 		return fmt.Errorf("invalid setting name %.40q: expected at least one character of UTF-8", name)
 	}
-	if errs := unusable(name, value); len(errs) > 0 || len(value) == 0 {
-		return cmp.Or(errs...)
+	if len(value) == 0 {
+		return nil
 	}
-	switch {
-	case isQuota(name, value):
-		return Decode(name, value, &quota.Limits{})
-	case rule.IsSetting(name):
-		return Decode(name, value, &rule.Rule{})
-	case name == rule.BatchSetting:
-		return checkBatch(value)
+	r := RecordOf(name)
+	if err := r.unusable(name, value); err != nil || r.checkNew == nil {
+		return err
 	}
-	return nil
+	return r.checkNew(name, value)
 }
+
+// unusable returns why the readers of a setting ignore a value, or a part of it.
+func (r *Record) unusable(name string, value []byte) error {
+	if len(value) == 0 || r.check == nil {
+		return nil
+	}
+	return r.check(name, value)
+}
+
+func decodesAs[T any](name string, value []byte) error { return Decode(name, value, new(T)) }
 
 // Decode parses the JSON of a new value. It rejects unknown fields, which are usually misspelled ones.
 func Decode(name string, value []byte, into any) error {
@@ -56,7 +61,7 @@ func Decode(name string, value []byte, into any) error {
 	return nil
 }
 
-func checkBatch(value []byte) error {
+func checkBatch(_ string, value []byte) error {
 	var b rule.Batch
 	if _, err := rule.Expand(rule.BatchSetting, value); err != nil {
 		return err
@@ -99,7 +104,11 @@ func Admit(name string, value []byte, stored map[string][]byte) error {
 // Ignored explains which stored values have no effect.
 func Ignored(stored map[string][]byte) (out []error) {
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
-		out = append(out, unusable(name, stored[name])...)
+		if name == Balance { // its fields are ignored one by one
+			out = append(out, ParseBalance(stored[name]).Invalid...)
+		} else if err := RecordOf(name).unusable(name, stored[name]); err != nil {
+			out = append(out, err)
+		}
 	}
 	if n := quota.Count(stored); n > quota.Max {
 		out = append(out, fmt.Errorf("there are %d quotas, and only the first %d by name apply", n, quota.Max))
@@ -107,28 +116,40 @@ func Ignored(stored map[string][]byte) (out []error) {
 	return out
 }
 
-// unusable returns why the readers of a setting ignore a value, or parts of it.
-func unusable(name string, value []byte) []error {
-	var err error
-	switch {
-	case len(value) == 0:
-	case name == Balance:
-		return ParseBalance(value).Invalid
-	case name == Replication && string(value) != FollowMembers:
-		err = fmt.Errorf("invalid value %.40q of the setting %q: expected %q, or none", value, name, FollowMembers)
-	case name == Leaders && !satisfies(value, func(c LeadersChoice) bool { return c.Load >= 0 }):
-		err = fmt.Errorf("invalid value %.40q of the setting %q: use pontoon balance settings leaderPolicy=POLICY", value, name)
-	case strings.HasPrefix(name, gate.SettingPrefix):
-		err = gate.CheckSetting(name, value)
-	case rule.IsSetting(name):
-		_, err = rule.Parse(name, value)
-	default:
-		_, _, err = quota.Parse(name, value)
+func checkBalance(_ string, value []byte) error { return cmp.Or(ParseBalance(value).Invalid...) }
+
+func checkReplication(name string, value []byte) error {
+	if string(value) != FollowMembers {
+		return fmt.Errorf("invalid value %.40q of the setting %q: expected %q, or none", value, name, FollowMembers)
 	}
-	if err == nil {
-		return nil
+	return nil
+}
+
+func checkLeaders(name string, value []byte) error {
+	if !satisfies(value, func(c LeadersChoice) bool { return c.Load >= 0 }) {
+		return fmt.Errorf("invalid value %.40q of the setting %q: use pontoon balance settings leaderPolicy=POLICY", value, name)
 	}
-	return []error{err}
+	return nil
+}
+
+func checkRule(name string, value []byte) error {
+	_, err := rule.Parse(name, value)
+	return err
+}
+
+func checkQuota(name string, value []byte) error {
+	_, _, err := quota.Parse(name, value)
+	return err
+}
+
+// checkSchedule checks only what makes a schedule run. The admin API is stricter, but the backups of a stored schedule are
+// worth more than none.
+func checkSchedule(name string, value []byte) error {
+	type schedule struct{ Every time.Duration }
+	if !satisfies(value, func(s schedule) bool { return s.Every > 0 }) {
+		return fmt.Errorf("invalid backup schedule in the setting %q: expected JSON with a positive interval", name)
+	}
+	return nil
 }
 
 func isQuota(name string, value []byte) bool {

@@ -1,30 +1,37 @@
-// Package setting describes the cluster settings: their names, types, defaults and limits. The server, the planner, the
-// command line, the simulator and the reference all read them here.
+// Package setting describes the cluster settings. Records is the table of all that the catalog stores under a name: their
+// types, who may read and change them, and whether they are backed up. Fields is the table of the rebalancing settings,
+// which share one record. The server, the planner, the command line, the simulator and the reference all read these tables.
 //
 // A value is checked before it is proposed or restored, but never when a replica applies it: replicas of other releases
 // would decide differently. So a stored value can be invalid. Readers ignore it, and status reports it (Ignored).
 package setting
 
 import (
-	"math"
+	"crypto/sha256"
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
-	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 )
 
-// The names of settings. Packages quota and rule define their own.
+// The names of records. A package that cannot import this one repeats those that it uses.
 const (
-	Balance     = "balance"     // a JSON object with the Fields that differ from their defaults, and Paused
-	Replication = "replication" // FollowMembers, or empty
-	Leaders     = "leaders"     // a LeadersChoice
-	Shares      = "shares"      // the nodes that get fewer replicas than their disks imply; only the placement leader reads it
-	Staging     = "staging"     // the space that nodes have for snapshots; only the placement leader reads it
-	Links       = "links"       // the spans whose keys are linked by Txns; only the placement leader and simulations read it
-
-	// KubernetesMembers is Published once the list of members may have been published to Kubernetes.
+	Balance           = "balance"
+	Replication       = "replication"
+	Leaders           = "leaders"
+	Shares            = "shares"
+	Staging           = "staging"
+	Links             = "links"
 	KubernetesMembers = "kubernetes-members"
+
+	SchedulePrefix = "backup/schedule/"
+	// StoppedSchedulePrefix differs from SchedulePrefix, so that earlier releases do not run the schedule.
+	StoppedSchedulePrefix = "backup/stopped/"
+	BackupRequestPrefix   = "backup/request/"
 )
 
 // Published is the value of KubernetesMembers.
@@ -33,107 +40,135 @@ const Published = "published"
 // FollowMembers is the value of Replication with which the replication factor follows the number of members.
 const FollowMembers = "members"
 
-// Kind is the type of a Field.
-type Kind uint8
+// Role is the least role that may do something through the admin API.
+type Role uint8
 
-// The kinds, and how they are stored.
+// Each role may do what those before it may.
 const (
-	Count    Kind = iota + 1 // an integer
-	Size                     // bytes
-	Number                   // a fraction or a rate
-	Duration                 // nanoseconds
-	List                     // of strings
-	Policy                   // an index of Policies, or null for AutoPolicy
-	Label                    // NAME=VALUE, or a zone
+	Viewer Role = iota + 1
+	Operator
+	Root
+	Nobody
 )
 
-// Field is one of the rebalancing settings. Its name is that of a field of balancer.Settings, ignoring case. A stored
-// zero means the default.
-type Field struct {
-	Name              string
-	Kind              Kind
-	Default, Min, Max float64
-	DefaultText       string // describes a default that is not a fixed number
-	Help              string
+// Caller is the client that asks for a change.
+type Caller struct {
+	User string
+	Root bool // also while auth is off
 }
 
-const second, minute, hour, forever = float64(time.Second), float64(time.Minute), float64(time.Hour), math.MaxInt64
+// Backup says which copies of a cluster have a record.
+type Backup uint8
 
-// Fields has the rebalancing settings, in the order in which they are shown.
-var Fields = []*Field{
-	Replicas, PlacementReplicas, SplitBytes, MergeBytes, SplitLoad, MergeAfter, RepairAfter, MoveAgainAfter, Tolerance,
-	HotTolerance, LeaderTolerance, SpreadBy, LeaderPolicy, PreferredZone, MovesPerNode, MovesTotal, SnapshotRate, StepsMax,
-	FreeMin,
-}
-
-// The rebalancing settings.
-var (
-	Replicas = &Field{"replicas", Count, 3, 1, rule.ReplicasMax, "",
-		"replication factor, capped at the node count; auto: one replica per member, up to 5"}
-	PlacementReplicas = &Field{"placementReplicas", Count, 5, 1, rule.ReplicasMax, "",
-		"replication factor of the placement group, capped at the node count"}
-	SplitBytes = &Field{"splitBytes", Size, 256 << 20, 1 << 20, 1 << 40, "automatic",
-		"size at which a range is split; if neither size is set, ranges grow to 4 GiB and split on demand"}
-	MergeBytes = &Field{"mergeBytes", Size, 0, 1, 1 << 40, "automatic",
-		"maximum combined size of two adjacent ranges to merge, up to half of splitBytes; automatic: a quarter of splitBytes if that is set, otherwise three quarters"}
-	SplitLoad = &Field{"splitLoad", Number, 10_000, 10, 1e9, "not set",
-		"requests per second at which a range is split; if not set, saturation decides"}
-	MergeAfter = &Field{"mergeAfter", Duration, hour, second, forever, "",
-		"how long a range must have been unsplit and quiet before it is merged"}
-	RepairAfter = &Field{"repairAfter", Duration, 5 * minute, second, forever, "",
-		"how long a node can be unreachable before its replicas are replaced"}
-	MoveAgainAfter = &Field{"moveAgainAfter", Duration, 5 * minute, second, forever, "",
-		"minimum time after a change before a range moves for size or load; a tenth of it on a saturated node"}
-	Tolerance = &Field{"tolerance", Number, 0.04, 0.001, 10, "",
-		"allowed imbalance in replica count and bytes, as a fraction of the mean"}
-	HotTolerance = &Field{"hotTolerance", Number, 0.3, 0.001, 10, "",
-		"how much less utilized a node must be to relieve a hot one, as a fraction of the mean"}
-	LeaderTolerance = &Field{"leaderTolerance", Number, 0.1, 0.001, 10, "",
-		"allowed imbalance in leader count, as a fraction of the mean"}
-	SpreadBy = &Field{"spreadBy", List, 0, 0, 0, "region,zone,rack,host",
-		"node labels to spread replicas across, widest failure domain first"}
-	LeaderPolicy = &Field{"leaderPolicy", Policy, 0, 0, 0, AutoPolicy,
-		"leader placement: gathered (colocated on one node), spread, or auto (spread under load)"}
-	PreferredZone = &Field{"preferredZone", Label, 0, 0, 0, "none",
-		"zone, or label NAME=VALUE, of the nodes that host the sequencer and the leaders"}
-	MovesPerNode = &Field{"movesPerNode", Count, 4, 1, 1000, "",
-		"maximum concurrent replica moves into a node, and out of a node"}
-	MovesTotal = &Field{"movesTotal", Count, 0, 1, 1e6, "no bound",
-		"maximum concurrent replica moves in the cluster"}
-	SnapshotRate = &Field{"snapshotRate", Size, 0, 1 << 20, 1 << 40, "not set",
-		"bytes per second at which each node sends replicas, also for repairs; if not set, its --snapshot-rate"}
-	StepsMax = &Field{"stepsMax", Count, 1000, 1, 1e6, "",
-		"maximum number of steps that a scheduler plans at once"}
-	FreeMin = &Field{"freeMin", Number, 0.1, 0.001, 0.9, "",
-		"fraction of disk to keep free; a node with less gets no new replicas, and soon sheds some"}
+const (
+	// NotSaved is for the cluster's state about its nodes and ranges, which means nothing to another one.
+	NotSaved Backup = iota
+	// InForcedCopy is kept only by --force-new-cluster, which continues the cluster's history. So are the next two.
+	InForcedCopy
+	// InBackups leaves the record out of snapshot files. A restore names those that it does not apply.
+	InBackups
+	// InAllCopies includes snapshot files. It is for what describes the data and its tenants, and so applies in any cluster.
+	InAllCopies
 )
 
-// Paused is the member of Balance that maps the names of Schedulers to true.
-const Paused = "paused"
-
-// Schedulers are the names of the planner's schedulers.
-var Schedulers = []string{"finish", "repair", "drain", "decommission", "split", "spread", "replicas", "hot", "leaders", "merge"}
-
-// Policies are the names of the values of balancer.LeaderPolicy that are stored as numbers.
-var Policies = []string{"gathered", "spread"}
-
-// AutoPolicy lets the placement leader choose one of Policies.
-const AutoPolicy = "auto"
-
-// LeadersChoice is the placement leader's choice under AutoPolicy. Without one, leaders are gathered.
-type LeadersChoice struct {
-	Spread bool   `json:"spread"`
-	Why    string `json:"why"`
-	// See balancer.Settings.Reserved, Overflow and SpreadLoad.
-	Reserved bool    `json:"reserved,omitempty"`
-	Overflow bool    `json:"overflow,omitempty"`
-	Load     float64 `json:"load,omitempty"`
+// Record describes the stored settings of one name, or of one prefix.
+type Record struct {
+	Name         string // a prefix, if it ends with a slash
+	Holds        string
+	Read, Change Role
+	Backup       Backup
+	// check returns why readers ignore a value. nil: they take any.
+	check func(name string, value []byte) error
+	// checkNew is the additional check of a value that is about to be stored. It may be nil.
+	checkNew func(name string, value []byte) error
 }
 
-// Named returns a field, or nil. It ignores case, as Go's JSON decoder does.
-func Named(name string) *Field {
-	if i := slices.IndexFunc(Fields, func(f *Field) bool { return strings.EqualFold(f.Name, name) }); i >= 0 {
-		return Fields[i]
+// Records describes all settings that Pontoon reads. The first entry that matches a name applies.
+var Records = []*Record{
+	{Balance, "the rebalancing settings that differ from their defaults, and the paused schedulers",
+		Viewer, Operator, InBackups, checkBalance, nil},
+	{Replication, "`members` if the replication factor follows the members", Viewer, Operator, NotSaved, checkReplication, nil},
+	{Leaders, "the placement leader's choice under `leaderPolicy=auto`", Viewer, Operator, NotSaved, checkLeaders, nil},
+	{Paused, "who has paused each scheduler, and when", Viewer, Operator, InForcedCopy, nil, decodesAs[map[string]PausedBy]},
+	{rule.SettingPrefix, "the placement rule of a prefix", Operator, Operator, InAllCopies, checkRule, decodesAs[rule.Rule]},
+	{rule.BatchSetting, "nothing: a put changes several rules atomically", Operator, Operator, NotSaved, nil, checkBatch},
+
+	// These can block writers, or send data away.
+	{"quota/prefix/", "the limits of a prefix", Operator, Root, InAllCopies, checkQuota, decodesAs[quota.Limits]},
+	{"quota/user/", "the limits of a user", Operator, Root, InAllCopies, checkQuota, decodesAs[quota.Limits]},
+	{SchedulePrefix, "the backup schedule of a location; a restore stops it", Root, Root, InAllCopies, checkSchedule, nil},
+	{StoppedSchedulePrefix, "a schedule that a restore has stopped", Root, Root, InAllCopies, nil, nil},
+	{"backup/secret", "the secret that seals manifests", Nobody, Root, InForcedCopy, nil, nil},
+	{"backup/", "the requests, progress and chains of backups", Root, Root, InForcedCopy, nil, nil},
+	{gate.SettingPrefix, "the closed prefixes and the minimum revision of adoptions", Root, Root, InBackups, gate.CheckSetting, nil},
+
+	{"corrupt/", "the alarm of a range whose replicas differ", Root, Root, NotSaved, nil, nil},
+	{Shares, "the nodes that get fewer replicas than their disks imply", Root, Root, NotSaved, nil, nil},
+	{Staging, "the space that nodes have for snapshots", Root, Root, NotSaved, nil, nil},
+	{KubernetesMembers, "whether the list of members may have been published to Kubernetes", Root, Root, NotSaved, nil, nil},
+	{Links, "its linked keys", Nobody, Nobody, NotSaved, nil, nil},
+	{"events", "its events", Nobody, Nobody, NotSaved, nil, nil},
+	{"events/recoveries", "its events of recoveries", Nobody, Nobody, NotSaved, nil, nil},
+}
+
+// Custom describes the settings of all other names. They may hold anything.
+var Custom = &Record{Read: Root, Change: Root, Backup: InBackups}
+
+// RecordOf returns the entry of Records for a setting, or Custom.
+func RecordOf(name string) *Record {
+	for _, r := range Records {
+		isPrefix := strings.HasSuffix(r.Name, "/")
+		if name == r.Name || isPrefix && strings.HasPrefix(name, r.Name) {
+			return r
+		}
 	}
-	return nil
+	return Custom
+}
+
+// Saved returns the settings that backups have.
+func Saved(all map[string][]byte) map[string][]byte {
+	saved := map[string][]byte{}
+	for name, value := range all {
+		if len(value) > 0 && RecordOf(name).Backup >= InBackups {
+			saved[name] = value
+		}
+	}
+	return saved
+}
+
+// Portable returns the settings that snapshot files have. Backup schedules become stopped ones, because their locations
+// belong to this cluster.
+func Portable(all map[string][]byte) map[string][]byte {
+	portable := map[string][]byte{}
+	for _, name := range slices.Sorted(maps.Keys(all)) { // a schedule precedes the stopped one that it replaces
+		value, r := all[name], RecordOf(name)
+		invalidQuota := quota.IsSetting(name) && !isQuota(name, value)
+		if len(value) == 0 || r.Backup != InAllCopies || invalidQuota {
+			continue
+		}
+		if location, ok := strings.CutPrefix(name, SchedulePrefix); ok {
+			name = StoppedSchedulePrefix + location
+		}
+		if portable[name] == nil {
+			portable[name] = value
+		}
+	}
+	return portable
+}
+
+// Digest identifies the settings whose names have one of the prefixes. A removed setting counts as absent.
+func Digest(all map[string][]byte, prefixes []string) []byte {
+	var names []string
+	for name, value := range all {
+		selected := slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+		if selected && len(value) > 0 {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	hash := sha256.New()
+	for _, name := range names {
+		fmt.Fprintf(hash, "%q=%q", name, all[name])
+	}
+	return hash.Sum(nil)
 }

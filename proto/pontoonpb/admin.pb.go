@@ -3018,7 +3018,7 @@ var File_admin_proto protoreflect.FileDescriptor
 const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\tpontoonpb\x1a\x0eactivity.proto\x1a\x11concurrency.proto\x1a\n" +
-	"heat.proto\x1a\x0eoverview.proto\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"#\n" +
+	"heat.proto\x1a\x0eoverview.proto\x1a\x0fplacement.proto\x1a\x0esettings.proto\x1a\x0ftransport.proto\"#\n" +
 	"\rMemoryRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\"U\n" +
 	"\x0eMemoryResponse\x12+\n" +
@@ -3282,7 +3282,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x06leases\x18\x02 \x01(\x03R\x06leases\x12\x1e\n" +
 	"\n" +
 	"namespaces\x18\x03 \x01(\x03R\n" +
-	"namespaces2\x98\x0e\n" +
+	"namespaces2\xab\x12\n" +
 	"\x05Admin\x12H\n" +
 	"\tRangeList\x12\x1b.pontoonpb.RangeListRequest\x1a\x1c.pontoonpb.RangeListResponse\"\x00\x12H\n" +
 	"\tRangeShow\x12\x1b.pontoonpb.RangeShowRequest\x1a\x1c.pontoonpb.RangeShowResponse\"\x00\x12L\n" +
@@ -3300,7 +3300,15 @@ const file_admin_proto_rawDesc = "" +
 	"\x06JobEnd\x12\x11.pontoonpb.EndJob\x1a\x13.pontoonpb.Recorded\"\x00\x12E\n" +
 	"\bSettings\x12\x1a.pontoonpb.SettingsRequest\x1a\x1b.pontoonpb.SettingsResponse\"\x00\x12=\n" +
 	"\n" +
-	"SettingPut\x12\x18.pontoonpb.SettingRecord\x1a\x13.pontoonpb.Recorded\"\x00\x12@\n" +
+	"SettingPut\x12\x18.pontoonpb.SettingRecord\x1a\x13.pontoonpb.Recorded\"\x00\x12K\n" +
+	"\n" +
+	"BalanceSet\x12\x1c.pontoonpb.BalanceSetRequest\x1a\x1d.pontoonpb.BalanceSetResponse\"\x00\x12B\n" +
+	"\aRuleSet\x12\x19.pontoonpb.RuleSetRequest\x1a\x1a.pontoonpb.RuleSetResponse\"\x00\x12E\n" +
+	"\bQuotaSet\x12\x1a.pontoonpb.QuotaSetRequest\x1a\x1b.pontoonpb.QuotaSetResponse\"\x00\x12W\n" +
+	"\x0eBackupSchedule\x12 .pontoonpb.BackupScheduleRequest\x1a!.pontoonpb.BackupScheduleResponse\"\x00\x12G\n" +
+	"\vBackupStart\x12\x1d.pontoonpb.BackupStartRequest\x1a\x17.pontoonpb.BackupHandle\"\x00\x12J\n" +
+	"\fBackupStatus\x12\x17.pontoonpb.BackupHandle\x1a\x1f.pontoonpb.BackupStatusResponse\"\x00\x12K\n" +
+	"\x0fAdoptionRelease\x12!.pontoonpb.AdoptionReleaseRequest\x1a\x13.pontoonpb.Recorded\"\x00\x12@\n" +
 	"\rFinishUpgrade\x12\x18.pontoonpb.FinishUpgrade\x1a\x13.pontoonpb.Recorded\"\x00\x12<\n" +
 	"\x05Audit\x12\x17.pontoonpb.AuditRequest\x1a\x18.pontoonpb.AuditResponse\"\x00\x12?\n" +
 	"\x06Memory\x12\x18.pontoonpb.MemoryRequest\x1a\x19.pontoonpb.MemoryResponse\"\x00\x12E\n" +
@@ -3387,16 +3395,28 @@ var file_admin_proto_goTypes = []any{
 	(*PlanQuery)(nil),               // 53: pontoonpb.PlanQuery
 	(*SetNodeState)(nil),            // 54: pontoonpb.SetNodeState
 	(*EndJob)(nil),                  // 55: pontoonpb.EndJob
-	(*FinishUpgrade)(nil),           // 56: pontoonpb.FinishUpgrade
-	(*OverviewRequest)(nil),         // 57: pontoonpb.OverviewRequest
-	(*RangesRequest)(nil),           // 58: pontoonpb.RangesRequest
-	(*KeysRequest)(nil),             // 59: pontoonpb.KeysRequest
-	(*PlanReply)(nil),               // 60: pontoonpb.PlanReply
-	(*NodeVerdict)(nil),             // 61: pontoonpb.NodeVerdict
-	(*OverviewResponse)(nil),        // 62: pontoonpb.OverviewResponse
-	(*RangesResponse)(nil),          // 63: pontoonpb.RangesResponse
-	(*KeysResponse)(nil),            // 64: pontoonpb.KeysResponse
-	(*HeatResponse)(nil),            // 65: pontoonpb.HeatResponse
+	(*BalanceSetRequest)(nil),       // 56: pontoonpb.BalanceSetRequest
+	(*RuleSetRequest)(nil),          // 57: pontoonpb.RuleSetRequest
+	(*QuotaSetRequest)(nil),         // 58: pontoonpb.QuotaSetRequest
+	(*BackupScheduleRequest)(nil),   // 59: pontoonpb.BackupScheduleRequest
+	(*BackupStartRequest)(nil),      // 60: pontoonpb.BackupStartRequest
+	(*BackupHandle)(nil),            // 61: pontoonpb.BackupHandle
+	(*AdoptionReleaseRequest)(nil),  // 62: pontoonpb.AdoptionReleaseRequest
+	(*FinishUpgrade)(nil),           // 63: pontoonpb.FinishUpgrade
+	(*OverviewRequest)(nil),         // 64: pontoonpb.OverviewRequest
+	(*RangesRequest)(nil),           // 65: pontoonpb.RangesRequest
+	(*KeysRequest)(nil),             // 66: pontoonpb.KeysRequest
+	(*PlanReply)(nil),               // 67: pontoonpb.PlanReply
+	(*NodeVerdict)(nil),             // 68: pontoonpb.NodeVerdict
+	(*BalanceSetResponse)(nil),      // 69: pontoonpb.BalanceSetResponse
+	(*RuleSetResponse)(nil),         // 70: pontoonpb.RuleSetResponse
+	(*QuotaSetResponse)(nil),        // 71: pontoonpb.QuotaSetResponse
+	(*BackupScheduleResponse)(nil),  // 72: pontoonpb.BackupScheduleResponse
+	(*BackupStatusResponse)(nil),    // 73: pontoonpb.BackupStatusResponse
+	(*OverviewResponse)(nil),        // 74: pontoonpb.OverviewResponse
+	(*RangesResponse)(nil),          // 75: pontoonpb.RangesResponse
+	(*KeysResponse)(nil),            // 76: pontoonpb.KeysResponse
+	(*HeatResponse)(nil),            // 77: pontoonpb.HeatResponse
 }
 var file_admin_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.MemoryResponse.nodes:type_name -> pontoonpb.NodeMemory
@@ -3458,47 +3478,61 @@ var file_admin_proto_depIdxs = []int32{
 	55, // 56: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
 	19, // 57: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
 	40, // 58: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
-	56, // 59: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
-	8,  // 60: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
-	1,  // 61: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
-	57, // 62: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
-	58, // 63: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
-	59, // 64: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
-	34, // 65: pontoonpb.Admin.RevisionAt:input_type -> pontoonpb.RevisionAtRequest
-	41, // 66: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
-	42, // 67: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
-	42, // 68: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
-	42, // 69: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
-	43, // 70: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
-	44, // 71: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
-	22, // 72: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
-	24, // 73: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
-	14, // 74: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
-	14, // 75: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
-	14, // 76: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
-	14, // 77: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
-	16, // 78: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
-	37, // 79: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
-	60, // 80: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
-	61, // 81: pontoonpb.Admin.NodeState:output_type -> pontoonpb.NodeVerdict
-	18, // 82: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
-	20, // 83: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
-	18, // 84: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
-	18, // 85: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
-	9,  // 86: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
-	2,  // 87: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
-	62, // 88: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
-	63, // 89: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
-	64, // 90: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
-	35, // 91: pontoonpb.Admin.RevisionAt:output_type -> pontoonpb.RevisionAtResponse
-	65, // 92: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
-	46, // 93: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
-	47, // 94: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
-	48, // 95: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
-	49, // 96: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
-	50, // 97: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
-	72, // [72:98] is the sub-list for method output_type
-	46, // [46:72] is the sub-list for method input_type
+	56, // 59: pontoonpb.Admin.BalanceSet:input_type -> pontoonpb.BalanceSetRequest
+	57, // 60: pontoonpb.Admin.RuleSet:input_type -> pontoonpb.RuleSetRequest
+	58, // 61: pontoonpb.Admin.QuotaSet:input_type -> pontoonpb.QuotaSetRequest
+	59, // 62: pontoonpb.Admin.BackupSchedule:input_type -> pontoonpb.BackupScheduleRequest
+	60, // 63: pontoonpb.Admin.BackupStart:input_type -> pontoonpb.BackupStartRequest
+	61, // 64: pontoonpb.Admin.BackupStatus:input_type -> pontoonpb.BackupHandle
+	62, // 65: pontoonpb.Admin.AdoptionRelease:input_type -> pontoonpb.AdoptionReleaseRequest
+	63, // 66: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
+	8,  // 67: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
+	1,  // 68: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
+	64, // 69: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
+	65, // 70: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
+	66, // 71: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
+	34, // 72: pontoonpb.Admin.RevisionAt:input_type -> pontoonpb.RevisionAtRequest
+	41, // 73: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
+	42, // 74: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
+	42, // 75: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
+	42, // 76: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
+	43, // 77: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
+	44, // 78: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
+	22, // 79: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
+	24, // 80: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
+	14, // 81: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
+	14, // 82: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
+	14, // 83: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
+	14, // 84: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
+	16, // 85: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
+	37, // 86: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
+	67, // 87: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
+	68, // 88: pontoonpb.Admin.NodeState:output_type -> pontoonpb.NodeVerdict
+	18, // 89: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
+	20, // 90: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
+	18, // 91: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
+	69, // 92: pontoonpb.Admin.BalanceSet:output_type -> pontoonpb.BalanceSetResponse
+	70, // 93: pontoonpb.Admin.RuleSet:output_type -> pontoonpb.RuleSetResponse
+	71, // 94: pontoonpb.Admin.QuotaSet:output_type -> pontoonpb.QuotaSetResponse
+	72, // 95: pontoonpb.Admin.BackupSchedule:output_type -> pontoonpb.BackupScheduleResponse
+	61, // 96: pontoonpb.Admin.BackupStart:output_type -> pontoonpb.BackupHandle
+	73, // 97: pontoonpb.Admin.BackupStatus:output_type -> pontoonpb.BackupStatusResponse
+	18, // 98: pontoonpb.Admin.AdoptionRelease:output_type -> pontoonpb.Recorded
+	18, // 99: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
+	9,  // 100: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
+	2,  // 101: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
+	74, // 102: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
+	75, // 103: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
+	76, // 104: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
+	35, // 105: pontoonpb.Admin.RevisionAt:output_type -> pontoonpb.RevisionAtResponse
+	77, // 106: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
+	46, // 107: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
+	47, // 108: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
+	48, // 109: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
+	49, // 110: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
+	50, // 111: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
+	79, // [79:112] is the sub-list for method output_type
+	46, // [46:79] is the sub-list for method input_type
 	46, // [46:46] is the sub-list for extension type_name
 	46, // [46:46] is the sub-list for extension extendee
 	0,  // [0:46] is the sub-list for field type_name
@@ -3514,6 +3548,7 @@ func file_admin_proto_init() {
 	file_heat_proto_init()
 	file_overview_proto_init()
 	file_placement_proto_init()
+	file_settings_proto_init()
 	file_transport_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -21,32 +21,39 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Admin_RangeList_FullMethodName     = "/pontoonpb.Admin/RangeList"
-	Admin_RangeShow_FullMethodName     = "/pontoonpb.Admin/RangeShow"
-	Admin_RangeSplit_FullMethodName    = "/pontoonpb.Admin/RangeSplit"
-	Admin_RangeMerge_FullMethodName    = "/pontoonpb.Admin/RangeMerge"
-	Admin_RangeTransfer_FullMethodName = "/pontoonpb.Admin/RangeTransfer"
-	Admin_RangeMove_FullMethodName     = "/pontoonpb.Admin/RangeMove"
-	Admin_RangeCheck_FullMethodName    = "/pontoonpb.Admin/RangeCheck"
-	Admin_SnapshotSave_FullMethodName  = "/pontoonpb.Admin/SnapshotSave"
-	Admin_Plan_FullMethodName          = "/pontoonpb.Admin/Plan"
-	Admin_NodeState_FullMethodName     = "/pontoonpb.Admin/NodeState"
-	Admin_JobEnd_FullMethodName        = "/pontoonpb.Admin/JobEnd"
-	Admin_Settings_FullMethodName      = "/pontoonpb.Admin/Settings"
-	Admin_SettingPut_FullMethodName    = "/pontoonpb.Admin/SettingPut"
-	Admin_FinishUpgrade_FullMethodName = "/pontoonpb.Admin/FinishUpgrade"
-	Admin_Audit_FullMethodName         = "/pontoonpb.Admin/Audit"
-	Admin_Memory_FullMethodName        = "/pontoonpb.Admin/Memory"
-	Admin_Overview_FullMethodName      = "/pontoonpb.Admin/Overview"
-	Admin_Ranges_FullMethodName        = "/pontoonpb.Admin/Ranges"
-	Admin_Keys_FullMethodName          = "/pontoonpb.Admin/Keys"
-	Admin_RevisionAt_FullMethodName    = "/pontoonpb.Admin/RevisionAt"
-	Admin_Heat_FullMethodName          = "/pontoonpb.Admin/Heat"
-	Admin_Slow_FullMethodName          = "/pontoonpb.Admin/Slow"
-	Admin_Watchers_FullMethodName      = "/pontoonpb.Admin/Watchers"
-	Admin_Transactions_FullMethodName  = "/pontoonpb.Admin/Transactions"
-	Admin_NodeLog_FullMethodName       = "/pontoonpb.Admin/NodeLog"
-	Admin_NodeDebug_FullMethodName     = "/pontoonpb.Admin/NodeDebug"
+	Admin_RangeList_FullMethodName       = "/pontoonpb.Admin/RangeList"
+	Admin_RangeShow_FullMethodName       = "/pontoonpb.Admin/RangeShow"
+	Admin_RangeSplit_FullMethodName      = "/pontoonpb.Admin/RangeSplit"
+	Admin_RangeMerge_FullMethodName      = "/pontoonpb.Admin/RangeMerge"
+	Admin_RangeTransfer_FullMethodName   = "/pontoonpb.Admin/RangeTransfer"
+	Admin_RangeMove_FullMethodName       = "/pontoonpb.Admin/RangeMove"
+	Admin_RangeCheck_FullMethodName      = "/pontoonpb.Admin/RangeCheck"
+	Admin_SnapshotSave_FullMethodName    = "/pontoonpb.Admin/SnapshotSave"
+	Admin_Plan_FullMethodName            = "/pontoonpb.Admin/Plan"
+	Admin_NodeState_FullMethodName       = "/pontoonpb.Admin/NodeState"
+	Admin_JobEnd_FullMethodName          = "/pontoonpb.Admin/JobEnd"
+	Admin_Settings_FullMethodName        = "/pontoonpb.Admin/Settings"
+	Admin_SettingPut_FullMethodName      = "/pontoonpb.Admin/SettingPut"
+	Admin_BalanceSet_FullMethodName      = "/pontoonpb.Admin/BalanceSet"
+	Admin_RuleSet_FullMethodName         = "/pontoonpb.Admin/RuleSet"
+	Admin_QuotaSet_FullMethodName        = "/pontoonpb.Admin/QuotaSet"
+	Admin_BackupSchedule_FullMethodName  = "/pontoonpb.Admin/BackupSchedule"
+	Admin_BackupStart_FullMethodName     = "/pontoonpb.Admin/BackupStart"
+	Admin_BackupStatus_FullMethodName    = "/pontoonpb.Admin/BackupStatus"
+	Admin_AdoptionRelease_FullMethodName = "/pontoonpb.Admin/AdoptionRelease"
+	Admin_FinishUpgrade_FullMethodName   = "/pontoonpb.Admin/FinishUpgrade"
+	Admin_Audit_FullMethodName           = "/pontoonpb.Admin/Audit"
+	Admin_Memory_FullMethodName          = "/pontoonpb.Admin/Memory"
+	Admin_Overview_FullMethodName        = "/pontoonpb.Admin/Overview"
+	Admin_Ranges_FullMethodName          = "/pontoonpb.Admin/Ranges"
+	Admin_Keys_FullMethodName            = "/pontoonpb.Admin/Keys"
+	Admin_RevisionAt_FullMethodName      = "/pontoonpb.Admin/RevisionAt"
+	Admin_Heat_FullMethodName            = "/pontoonpb.Admin/Heat"
+	Admin_Slow_FullMethodName            = "/pontoonpb.Admin/Slow"
+	Admin_Watchers_FullMethodName        = "/pontoonpb.Admin/Watchers"
+	Admin_Transactions_FullMethodName    = "/pontoonpb.Admin/Transactions"
+	Admin_NodeLog_FullMethodName         = "/pontoonpb.Admin/NodeLog"
+	Admin_NodeDebug_FullMethodName       = "/pontoonpb.Admin/NodeDebug"
 )
 
 // AdminClient is the client API for Admin service.
@@ -81,8 +88,24 @@ type AdminClient interface {
 	JobEnd(ctx context.Context, in *EndJob, opts ...grpc.CallOption) (*Recorded, error)
 	// Settings returns all cluster settings.
 	Settings(ctx context.Context, in *SettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error)
-	// SettingPut changes one cluster setting, or removes it if the value is empty. Only `pontoon adopt` needs a fencing token.
+	// SettingPut replaces one cluster setting, or removes it if the value is empty. Prefer the next methods, which keep concurrent
+	// changes of other fields. Only `pontoon adopt` needs a fencing token.
 	SettingPut(ctx context.Context, in *SettingRecord, opts ...grpc.CallOption) (*Recorded, error)
+	// BalanceSet changes some rebalancing settings, and pauses or resumes schedulers. Like the next three methods, it only checks
+	// the change and reports its effects if preview is set.
+	BalanceSet(ctx context.Context, in *BalanceSetRequest, opts ...grpc.CallOption) (*BalanceSetResponse, error)
+	// RuleSet adds, replaces and removes placement rules, atomically.
+	RuleSet(ctx context.Context, in *RuleSetRequest, opts ...grpc.CallOption) (*RuleSetResponse, error)
+	// QuotaSet changes some limits of a prefix, a user or a tenant, or removes them all.
+	QuotaSet(ctx context.Context, in *QuotaSetRequest, opts ...grpc.CallOption) (*QuotaSetResponse, error)
+	// BackupSchedule creates a backup schedule, changes some of its fields, or removes it.
+	BackupSchedule(ctx context.Context, in *BackupScheduleRequest, opts ...grpc.CallOption) (*BackupScheduleResponse, error)
+	// BackupStart queues a backup.
+	BackupStart(ctx context.Context, in *BackupStartRequest, opts ...grpc.CallOption) (*BackupHandle, error)
+	// BackupStatus reports the progress or the result of a backup that BackupStart has queued.
+	BackupStatus(ctx context.Context, in *BackupHandle, opts ...grpc.CallOption) (*BackupStatusResponse, error)
+	// AdoptionRelease gives the leases that an adoption holds their real TTLs, or revokes them. It is safe to repeat.
+	AdoptionRelease(ctx context.Context, in *AdoptionReleaseRequest, opts ...grpc.CallOption) (*Recorded, error)
 	// FinishUpgrade enables the features of the current release. No node can be rolled back afterwards.
 	FinishUpgrade(ctx context.Context, in *FinishUpgrade, opts ...grpc.CallOption) (*Recorded, error)
 	// Audit searches the audit logs of all nodes.
@@ -258,6 +281,76 @@ func (c *adminClient) SettingPut(ctx context.Context, in *SettingRecord, opts ..
 	return out, nil
 }
 
+func (c *adminClient) BalanceSet(ctx context.Context, in *BalanceSetRequest, opts ...grpc.CallOption) (*BalanceSetResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BalanceSetResponse)
+	err := c.cc.Invoke(ctx, Admin_BalanceSet_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) RuleSet(ctx context.Context, in *RuleSetRequest, opts ...grpc.CallOption) (*RuleSetResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RuleSetResponse)
+	err := c.cc.Invoke(ctx, Admin_RuleSet_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) QuotaSet(ctx context.Context, in *QuotaSetRequest, opts ...grpc.CallOption) (*QuotaSetResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(QuotaSetResponse)
+	err := c.cc.Invoke(ctx, Admin_QuotaSet_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) BackupSchedule(ctx context.Context, in *BackupScheduleRequest, opts ...grpc.CallOption) (*BackupScheduleResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BackupScheduleResponse)
+	err := c.cc.Invoke(ctx, Admin_BackupSchedule_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) BackupStart(ctx context.Context, in *BackupStartRequest, opts ...grpc.CallOption) (*BackupHandle, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BackupHandle)
+	err := c.cc.Invoke(ctx, Admin_BackupStart_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) BackupStatus(ctx context.Context, in *BackupHandle, opts ...grpc.CallOption) (*BackupStatusResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BackupStatusResponse)
+	err := c.cc.Invoke(ctx, Admin_BackupStatus_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) AdoptionRelease(ctx context.Context, in *AdoptionReleaseRequest, opts ...grpc.CallOption) (*Recorded, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Recorded)
+	err := c.cc.Invoke(ctx, Admin_AdoptionRelease_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) FinishUpgrade(ctx context.Context, in *FinishUpgrade, opts ...grpc.CallOption) (*Recorded, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Recorded)
@@ -420,8 +513,24 @@ type AdminServer interface {
 	JobEnd(context.Context, *EndJob) (*Recorded, error)
 	// Settings returns all cluster settings.
 	Settings(context.Context, *SettingsRequest) (*SettingsResponse, error)
-	// SettingPut changes one cluster setting, or removes it if the value is empty. Only `pontoon adopt` needs a fencing token.
+	// SettingPut replaces one cluster setting, or removes it if the value is empty. Prefer the next methods, which keep concurrent
+	// changes of other fields. Only `pontoon adopt` needs a fencing token.
 	SettingPut(context.Context, *SettingRecord) (*Recorded, error)
+	// BalanceSet changes some rebalancing settings, and pauses or resumes schedulers. Like the next three methods, it only checks
+	// the change and reports its effects if preview is set.
+	BalanceSet(context.Context, *BalanceSetRequest) (*BalanceSetResponse, error)
+	// RuleSet adds, replaces and removes placement rules, atomically.
+	RuleSet(context.Context, *RuleSetRequest) (*RuleSetResponse, error)
+	// QuotaSet changes some limits of a prefix, a user or a tenant, or removes them all.
+	QuotaSet(context.Context, *QuotaSetRequest) (*QuotaSetResponse, error)
+	// BackupSchedule creates a backup schedule, changes some of its fields, or removes it.
+	BackupSchedule(context.Context, *BackupScheduleRequest) (*BackupScheduleResponse, error)
+	// BackupStart queues a backup.
+	BackupStart(context.Context, *BackupStartRequest) (*BackupHandle, error)
+	// BackupStatus reports the progress or the result of a backup that BackupStart has queued.
+	BackupStatus(context.Context, *BackupHandle) (*BackupStatusResponse, error)
+	// AdoptionRelease gives the leases that an adoption holds their real TTLs, or revokes them. It is safe to repeat.
+	AdoptionRelease(context.Context, *AdoptionReleaseRequest) (*Recorded, error)
 	// FinishUpgrade enables the features of the current release. No node can be rolled back afterwards.
 	FinishUpgrade(context.Context, *FinishUpgrade) (*Recorded, error)
 	// Audit searches the audit logs of all nodes.
@@ -496,6 +605,27 @@ func (UnimplementedAdminServer) Settings(context.Context, *SettingsRequest) (*Se
 }
 func (UnimplementedAdminServer) SettingPut(context.Context, *SettingRecord) (*Recorded, error) {
 	return nil, status.Error(codes.Unimplemented, "method SettingPut not implemented")
+}
+func (UnimplementedAdminServer) BalanceSet(context.Context, *BalanceSetRequest) (*BalanceSetResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method BalanceSet not implemented")
+}
+func (UnimplementedAdminServer) RuleSet(context.Context, *RuleSetRequest) (*RuleSetResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RuleSet not implemented")
+}
+func (UnimplementedAdminServer) QuotaSet(context.Context, *QuotaSetRequest) (*QuotaSetResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method QuotaSet not implemented")
+}
+func (UnimplementedAdminServer) BackupSchedule(context.Context, *BackupScheduleRequest) (*BackupScheduleResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method BackupSchedule not implemented")
+}
+func (UnimplementedAdminServer) BackupStart(context.Context, *BackupStartRequest) (*BackupHandle, error) {
+	return nil, status.Error(codes.Unimplemented, "method BackupStart not implemented")
+}
+func (UnimplementedAdminServer) BackupStatus(context.Context, *BackupHandle) (*BackupStatusResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method BackupStatus not implemented")
+}
+func (UnimplementedAdminServer) AdoptionRelease(context.Context, *AdoptionReleaseRequest) (*Recorded, error) {
+	return nil, status.Error(codes.Unimplemented, "method AdoptionRelease not implemented")
 }
 func (UnimplementedAdminServer) FinishUpgrade(context.Context, *FinishUpgrade) (*Recorded, error) {
 	return nil, status.Error(codes.Unimplemented, "method FinishUpgrade not implemented")
@@ -780,6 +910,132 @@ func _Admin_SettingPut_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).SettingPut(ctx, req.(*SettingRecord))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_BalanceSet_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BalanceSetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).BalanceSet(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_BalanceSet_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).BalanceSet(ctx, req.(*BalanceSetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_RuleSet_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RuleSetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RuleSet(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RuleSet_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RuleSet(ctx, req.(*RuleSetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_QuotaSet_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(QuotaSetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).QuotaSet(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_QuotaSet_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).QuotaSet(ctx, req.(*QuotaSetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_BackupSchedule_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BackupScheduleRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).BackupSchedule(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_BackupSchedule_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).BackupSchedule(ctx, req.(*BackupScheduleRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_BackupStart_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BackupStartRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).BackupStart(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_BackupStart_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).BackupStart(ctx, req.(*BackupStartRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_BackupStatus_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BackupHandle)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).BackupStatus(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_BackupStatus_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).BackupStatus(ctx, req.(*BackupHandle))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_AdoptionRelease_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdoptionReleaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).AdoptionRelease(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_AdoptionRelease_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).AdoptionRelease(ctx, req.(*AdoptionReleaseRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1072,6 +1328,34 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SettingPut",
 			Handler:    _Admin_SettingPut_Handler,
+		},
+		{
+			MethodName: "BalanceSet",
+			Handler:    _Admin_BalanceSet_Handler,
+		},
+		{
+			MethodName: "RuleSet",
+			Handler:    _Admin_RuleSet_Handler,
+		},
+		{
+			MethodName: "QuotaSet",
+			Handler:    _Admin_QuotaSet_Handler,
+		},
+		{
+			MethodName: "BackupSchedule",
+			Handler:    _Admin_BackupSchedule_Handler,
+		},
+		{
+			MethodName: "BackupStart",
+			Handler:    _Admin_BackupStart_Handler,
+		},
+		{
+			MethodName: "BackupStatus",
+			Handler:    _Admin_BackupStatus_Handler,
+		},
+		{
+			MethodName: "AdoptionRelease",
+			Handler:    _Admin_AdoptionRelease_Handler,
 		},
 		{
 			MethodName: "FinishUpgrade",

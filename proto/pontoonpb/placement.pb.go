@@ -123,7 +123,7 @@ func (x ExchangeAnswer_Refusal) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExchangeAnswer_Refusal.Descriptor instead.
 func (ExchangeAnswer_Refusal) EnumDescriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24, 0}
+	return file_placement_proto_rawDescGZIP(), []int{25, 0}
 }
 
 // PlacementCommand is one entry of the placement group's log.
@@ -1615,7 +1615,9 @@ type SettingRecord struct {
 	FencingToken uint64 `protobuf:"varint,3,opt,name=fencing_token,json=fencingToken,proto3" json:"fencing_token,omitempty"`
 	// Only for quotas. The change is rejected once the deletion of this tenant has begun, so that a successor inherits
 	// nothing. Only its prefix and created are read.
-	Tenant        *AuthTenant `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	Tenant *AuthTenant `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	// Only for Admin.SettingPut: make the change even if its replicas may not fit on the disks.
+	Force         bool `protobuf:"varint,5,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1678,6 +1680,74 @@ func (x *SettingRecord) GetTenant() *AuthTenant {
 	return nil
 }
 
+func (x *SettingRecord) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+// SettingsCondition makes a put of a setting conditional. The leader checks it, and does not log it. One of 0.9.0 ignores it.
+type SettingsCondition struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Prefixes      []string               `protobuf:"bytes,1,rep,name=prefixes,proto3" json:"prefixes,omitempty"` // of the names of the settings that the caller has read
+	Digest        []byte                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`     // of those settings; see setting.Digest
+	More          []*SettingRecord       `protobuf:"bytes,3,rep,name=more,proto3" json:"more,omitempty"`         // further puts, which directly follow in the log
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingsCondition) Reset() {
+	*x = SettingsCondition{}
+	mi := &file_placement_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingsCondition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingsCondition) ProtoMessage() {}
+
+func (x *SettingsCondition) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingsCondition.ProtoReflect.Descriptor instead.
+func (*SettingsCondition) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *SettingsCondition) GetPrefixes() []string {
+	if x != nil {
+		return x.Prefixes
+	}
+	return nil
+}
+
+func (x *SettingsCondition) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
+func (x *SettingsCondition) GetMore() []*SettingRecord {
+	if x != nil {
+		return x.More
+	}
+	return nil
+}
+
 // SequencerState is the part of the catalog that belongs to the sequencer.
 type SequencerState struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1692,7 +1762,7 @@ type SequencerState struct {
 
 func (x *SequencerState) Reset() {
 	*x = SequencerState{}
-	mi := &file_placement_proto_msgTypes[19]
+	mi := &file_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1704,7 +1774,7 @@ func (x *SequencerState) String() string {
 func (*SequencerState) ProtoMessage() {}
 
 func (x *SequencerState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[19]
+	mi := &file_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1717,7 +1787,7 @@ func (x *SequencerState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerState.ProtoReflect.Descriptor instead.
 func (*SequencerState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{19}
+	return file_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SequencerState) GetEpoch() uint64 {
@@ -1771,7 +1841,7 @@ type BookCounters struct {
 
 func (x *BookCounters) Reset() {
 	*x = BookCounters{}
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1783,7 +1853,7 @@ func (x *BookCounters) String() string {
 func (*BookCounters) ProtoMessage() {}
 
 func (x *BookCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1796,7 +1866,7 @@ func (x *BookCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookCounters.ProtoReflect.Descriptor instead.
 func (*BookCounters) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{20}
+	return file_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *BookCounters) GetFloor() int64 {
@@ -1873,7 +1943,7 @@ type ExchangeRequest struct {
 
 func (x *ExchangeRequest) Reset() {
 	*x = ExchangeRequest{}
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1885,7 +1955,7 @@ func (x *ExchangeRequest) String() string {
 func (*ExchangeRequest) ProtoMessage() {}
 
 func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1898,7 +1968,7 @@ func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeRequest.ProtoReflect.Descriptor instead.
 func (*ExchangeRequest) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{21}
+	return file_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ExchangeRequest) GetNode() uint64 {
@@ -2010,7 +2080,7 @@ type ExchangeCondition struct {
 
 func (x *ExchangeCondition) Reset() {
 	*x = ExchangeCondition{}
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2022,7 +2092,7 @@ func (x *ExchangeCondition) String() string {
 func (*ExchangeCondition) ProtoMessage() {}
 
 func (x *ExchangeCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2035,7 +2105,7 @@ func (x *ExchangeCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeCondition.ProtoReflect.Descriptor instead.
 func (*ExchangeCondition) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{22}
+	return file_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExchangeCondition) GetWanted() int64 {
@@ -2065,7 +2135,7 @@ type Registration struct {
 
 func (x *Registration) Reset() {
 	*x = Registration{}
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2077,7 +2147,7 @@ func (x *Registration) String() string {
 func (*Registration) ProtoMessage() {}
 
 func (x *Registration) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2090,7 +2160,7 @@ func (x *Registration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Registration.ProtoReflect.Descriptor instead.
 func (*Registration) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{23}
+	return file_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Registration) GetRangeId() uint64 {
@@ -2156,7 +2226,7 @@ type ExchangeAnswer struct {
 
 func (x *ExchangeAnswer) Reset() {
 	*x = ExchangeAnswer{}
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2168,7 +2238,7 @@ func (x *ExchangeAnswer) String() string {
 func (*ExchangeAnswer) ProtoMessage() {}
 
 func (x *ExchangeAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2181,7 +2251,7 @@ func (x *ExchangeAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeAnswer.ProtoReflect.Descriptor instead.
 func (*ExchangeAnswer) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24}
+	return file_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ExchangeAnswer) GetRefusal() ExchangeAnswer_Refusal {
@@ -2335,7 +2405,7 @@ type SequencerActivity struct {
 
 func (x *SequencerActivity) Reset() {
 	*x = SequencerActivity{}
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2347,7 +2417,7 @@ func (x *SequencerActivity) String() string {
 func (*SequencerActivity) ProtoMessage() {}
 
 func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2360,7 +2430,7 @@ func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerActivity.ProtoReflect.Descriptor instead.
 func (*SequencerActivity) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{25}
+	return file_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SequencerActivity) GetBarrier() int64 {
@@ -2390,7 +2460,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2402,7 +2472,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2415,7 +2485,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{26}
+	return file_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Standing) GetRangeId() uint64 {
@@ -2466,14 +2536,15 @@ type PlacementCall struct {
 	//	*PlacementCall_Ranges
 	Kind isPlacementCall_Kind `protobuf_oneof:"kind"`
 	// Replaces set_node_state. It is beside that field, because a leader of 0.9.0 would copy unknown fields into the log.
-	ChangeNodeStates *ChangeNodeStates `protobuf:"bytes,45,opt,name=change_node_states,json=changeNodeStates,proto3" json:"change_node_states,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	ChangeNodeStates  *ChangeNodeStates  `protobuf:"bytes,45,opt,name=change_node_states,json=changeNodeStates,proto3" json:"change_node_states,omitempty"`
+	SettingsCondition *SettingsCondition `protobuf:"bytes,50,opt,name=settings_condition,json=settingsCondition,proto3" json:"settings_condition,omitempty"` // with put_setting
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *PlacementCall) Reset() {
 	*x = PlacementCall{}
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2485,7 +2556,7 @@ func (x *PlacementCall) String() string {
 func (*PlacementCall) ProtoMessage() {}
 
 func (x *PlacementCall) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2498,7 +2569,7 @@ func (x *PlacementCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementCall.ProtoReflect.Descriptor instead.
 func (*PlacementCall) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{27}
+	return file_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PlacementCall) GetKind() isPlacementCall_Kind {
@@ -2695,6 +2766,13 @@ func (x *PlacementCall) GetChangeNodeStates() *ChangeNodeStates {
 	return nil
 }
 
+func (x *PlacementCall) GetSettingsCondition() *SettingsCondition {
+	if x != nil {
+		return x.SettingsCondition
+	}
+	return nil
+}
+
 type isPlacementCall_Kind interface {
 	isPlacementCall_Kind()
 }
@@ -2857,7 +2935,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2869,7 +2947,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2882,7 +2960,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NodeReport) GetNode() uint64 {
@@ -3093,7 +3171,7 @@ type WriteSample struct {
 
 func (x *WriteSample) Reset() {
 	*x = WriteSample{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3183,7 @@ func (x *WriteSample) String() string {
 func (*WriteSample) ProtoMessage() {}
 
 func (x *WriteSample) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3196,7 @@ func (x *WriteSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteSample.ProtoReflect.Descriptor instead.
 func (*WriteSample) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WriteSample) GetFirst() []byte {
@@ -3159,7 +3237,7 @@ type NodeProblem struct {
 
 func (x *NodeProblem) Reset() {
 	*x = NodeProblem{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3171,7 +3249,7 @@ func (x *NodeProblem) String() string {
 func (*NodeProblem) ProtoMessage() {}
 
 func (x *NodeProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3184,7 +3262,7 @@ func (x *NodeProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeProblem.ProtoReflect.Descriptor instead.
 func (*NodeProblem) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NodeProblem) GetKind() string {
@@ -3256,7 +3334,7 @@ type DiskReport struct {
 
 func (x *DiskReport) Reset() {
 	*x = DiskReport{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3268,7 +3346,7 @@ func (x *DiskReport) String() string {
 func (*DiskReport) ProtoMessage() {}
 
 func (x *DiskReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3281,7 +3359,7 @@ func (x *DiskReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskReport.ProtoReflect.Descriptor instead.
 func (*DiskReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DiskReport) GetReadUs() int64 {
@@ -3326,7 +3404,7 @@ type FailedReplica struct {
 
 func (x *FailedReplica) Reset() {
 	*x = FailedReplica{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3338,7 +3416,7 @@ func (x *FailedReplica) String() string {
 func (*FailedReplica) ProtoMessage() {}
 
 func (x *FailedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3351,7 +3429,7 @@ func (x *FailedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedReplica.ProtoReflect.Descriptor instead.
 func (*FailedReplica) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FailedReplica) GetRangeId() uint64 {
@@ -3403,7 +3481,7 @@ type LinkReport struct {
 
 func (x *LinkReport) Reset() {
 	*x = LinkReport{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3415,7 +3493,7 @@ func (x *LinkReport) String() string {
 func (*LinkReport) ProtoMessage() {}
 
 func (x *LinkReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3428,7 +3506,7 @@ func (x *LinkReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
 func (*LinkReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LinkReport) GetNode() uint64 {
@@ -3484,7 +3562,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3496,7 +3574,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3509,7 +3587,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -3589,7 +3667,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3601,7 +3679,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3614,7 +3692,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -3670,7 +3748,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3682,7 +3760,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3695,7 +3773,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -3768,7 +3846,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3780,7 +3858,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3793,7 +3871,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -3858,7 +3936,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3870,7 +3948,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3883,7 +3961,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{38}
+	return file_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -4034,7 +4112,7 @@ type RangeReport struct {
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4046,7 +4124,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4059,7 +4137,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{39}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -4220,7 +4298,7 @@ type Cut struct {
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4232,7 +4310,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4245,7 +4323,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Cut) GetKey() []byte {
@@ -4273,7 +4351,7 @@ type Division struct {
 
 func (x *Division) Reset() {
 	*x = Division{}
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4285,7 +4363,7 @@ func (x *Division) String() string {
 func (*Division) ProtoMessage() {}
 
 func (x *Division) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4298,7 +4376,7 @@ func (x *Division) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Division.ProtoReflect.Descriptor instead.
 func (*Division) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{41}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Division) GetKeys() [][]byte {
@@ -4338,7 +4416,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4350,7 +4428,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4363,7 +4441,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{42}
+	return file_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -4464,8 +4542,7 @@ func (x *PlanQuery) GetRangeLimit() bool {
 	return false
 }
 
-// RuleQuery asks for the placement rules and their state. A rule is stored with Admin.SettingPut: the setting's name is "rule/"
-// and the prefix, and its value is the rule as JSON.
+// RuleQuery asks for the placement rules and their state. Admin.RuleSet changes them.
 type RuleQuery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Suppose       []*SettingRecord       `protobuf:"bytes,1,rep,name=suppose,proto3" json:"suppose,omitempty"` // preview these changes of rules; an empty value removes one
@@ -4475,7 +4552,7 @@ type RuleQuery struct {
 
 func (x *RuleQuery) Reset() {
 	*x = RuleQuery{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4487,7 +4564,7 @@ func (x *RuleQuery) String() string {
 func (*RuleQuery) ProtoMessage() {}
 
 func (x *RuleQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4500,7 +4577,7 @@ func (x *RuleQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleQuery.ProtoReflect.Descriptor instead.
 func (*RuleQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RuleQuery) GetSuppose() []*SettingRecord {
@@ -4521,7 +4598,7 @@ type RuleReport struct {
 
 func (x *RuleReport) Reset() {
 	*x = RuleReport{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4533,7 +4610,7 @@ func (x *RuleReport) String() string {
 func (*RuleReport) ProtoMessage() {}
 
 func (x *RuleReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4546,7 +4623,7 @@ func (x *RuleReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleReport.ProtoReflect.Descriptor instead.
 func (*RuleReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RuleReport) GetRules() []*RuleStatus {
@@ -4594,7 +4671,7 @@ type RuleStatus struct {
 
 func (x *RuleStatus) Reset() {
 	*x = RuleStatus{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4606,7 +4683,7 @@ func (x *RuleStatus) String() string {
 func (*RuleStatus) ProtoMessage() {}
 
 func (x *RuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4619,7 +4696,7 @@ func (x *RuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleStatus.ProtoReflect.Descriptor instead.
 func (*RuleStatus) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RuleStatus) GetPrefix() string {
@@ -4762,7 +4839,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4774,7 +4851,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4787,7 +4864,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{46}
+	return file_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PlanReply) GetRules() *RuleReport {
@@ -4992,7 +5069,7 @@ type RangeLimit struct {
 
 func (x *RangeLimit) Reset() {
 	*x = RangeLimit{}
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5004,7 +5081,7 @@ func (x *RangeLimit) String() string {
 func (*RangeLimit) ProtoMessage() {}
 
 func (x *RangeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5017,7 +5094,7 @@ func (x *RangeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLimit.ProtoReflect.Descriptor instead.
 func (*RangeLimit) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{47}
+	return file_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RangeLimit) GetBytes() uint64 {
@@ -5064,7 +5141,7 @@ type BalanceHistory struct {
 
 func (x *BalanceHistory) Reset() {
 	*x = BalanceHistory{}
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5076,7 +5153,7 @@ func (x *BalanceHistory) String() string {
 func (*BalanceHistory) ProtoMessage() {}
 
 func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5089,7 +5166,7 @@ func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceHistory.ProtoReflect.Descriptor instead.
 func (*BalanceHistory) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{48}
+	return file_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *BalanceHistory) GetState() string {
@@ -5147,7 +5224,7 @@ type CauseTotals struct {
 
 func (x *CauseTotals) Reset() {
 	*x = CauseTotals{}
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5159,7 +5236,7 @@ func (x *CauseTotals) String() string {
 func (*CauseTotals) ProtoMessage() {}
 
 func (x *CauseTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5172,7 +5249,7 @@ func (x *CauseTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CauseTotals.ProtoReflect.Descriptor instead.
 func (*CauseTotals) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{49}
+	return file_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CauseTotals) GetCause() string {
@@ -5214,7 +5291,7 @@ type StepTotals struct {
 
 func (x *StepTotals) Reset() {
 	*x = StepTotals{}
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5226,7 +5303,7 @@ func (x *StepTotals) String() string {
 func (*StepTotals) ProtoMessage() {}
 
 func (x *StepTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5239,7 +5316,7 @@ func (x *StepTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepTotals.ProtoReflect.Descriptor instead.
 func (*StepTotals) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{50}
+	return file_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *StepTotals) GetSteps() uint64 {
@@ -5282,7 +5359,7 @@ type PastChange struct {
 
 func (x *PastChange) Reset() {
 	*x = PastChange{}
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5294,7 +5371,7 @@ func (x *PastChange) String() string {
 func (*PastChange) ProtoMessage() {}
 
 func (x *PastChange) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5307,7 +5384,7 @@ func (x *PastChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastChange.ProtoReflect.Descriptor instead.
 func (*PastChange) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{51}
+	return file_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PastChange) GetTimeUnixMs() int64 {
@@ -5392,7 +5469,7 @@ type Repairs struct {
 
 func (x *Repairs) Reset() {
 	*x = Repairs{}
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5404,7 +5481,7 @@ func (x *Repairs) String() string {
 func (*Repairs) ProtoMessage() {}
 
 func (x *Repairs) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5417,7 +5494,7 @@ func (x *Repairs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repairs.ProtoReflect.Descriptor instead.
 func (*Repairs) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{52}
+	return file_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Repairs) GetActive() uint32 {
@@ -5454,7 +5531,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5466,7 +5543,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5479,7 +5556,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{53}
+	return file_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -5523,7 +5600,7 @@ type RuleTolerance struct {
 
 func (x *RuleTolerance) Reset() {
 	*x = RuleTolerance{}
-	mi := &file_placement_proto_msgTypes[54]
+	mi := &file_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5535,7 +5612,7 @@ func (x *RuleTolerance) String() string {
 func (*RuleTolerance) ProtoMessage() {}
 
 func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[54]
+	mi := &file_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5548,7 +5625,7 @@ func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleTolerance.ProtoReflect.Descriptor instead.
 func (*RuleTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{54}
+	return file_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RuleTolerance) GetPrefix() string {
@@ -5591,7 +5668,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[55]
+	mi := &file_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5603,7 +5680,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[55]
+	mi := &file_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5616,7 +5693,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{55}
+	return file_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -5662,7 +5739,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[56]
+	mi := &file_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5674,7 +5751,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[56]
+	mi := &file_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5687,7 +5764,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{56}
+	return file_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -5794,7 +5871,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[57]
+	mi := &file_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5806,7 +5883,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[57]
+	mi := &file_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5819,7 +5896,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{57}
+	return file_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -5927,7 +6004,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[58]
+	mi := &file_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5939,7 +6016,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[58]
+	mi := &file_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5952,7 +6029,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{58}
+	return file_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -6067,7 +6144,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[59]
+	mi := &file_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6079,7 +6156,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[59]
+	mi := &file_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6092,7 +6169,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{59}
+	return file_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -6241,7 +6318,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[60]
+	mi := &file_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6253,7 +6330,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[60]
+	mi := &file_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6266,7 +6343,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{60}
+	return file_placement_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -6303,6 +6380,7 @@ type PlacementReply struct {
 	Nodes             []*NodeRecord          `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Ranges            []*Descriptor          `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	Settings          []*SettingRecord       `protobuf:"bytes,4,rep,name=settings,proto3" json:"settings,omitempty"`
+	SettingsChecked   bool                   `protobuf:"varint,150,opt,name=settings_checked,json=settingsChecked,proto3" json:"settings_checked,omitempty"` // the leader has checked PlacementCall.settings_condition
 	Floor             int64                  `protobuf:"varint,5,opt,name=floor,proto3" json:"floor,omitempty"`
 	Wanted            []uint64               `protobuf:"varint,6,rep,packed,name=wanted,proto3" json:"wanted,omitempty"` // of a report: ranges whose descriptors the directory does not have as they are now
 	Whole             bool                   `protobuf:"varint,7,opt,name=whole,proto3" json:"whole,omitempty"`          // of a report: the next one is to hold everything
@@ -6348,7 +6426,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[61]
+	mi := &file_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6360,7 +6438,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[61]
+	mi := &file_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6373,7 +6451,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{61}
+	return file_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -6402,6 +6480,13 @@ func (x *PlacementReply) GetSettings() []*SettingRecord {
 		return x.Settings
 	}
 	return nil
+}
+
+func (x *PlacementReply) GetSettingsChecked() bool {
+	if x != nil {
+		return x.SettingsChecked
+	}
+	return false
 }
 
 func (x *PlacementReply) GetFloor() int64 {
@@ -6677,7 +6762,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[62]
+	mi := &file_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6689,7 +6774,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[62]
+	mi := &file_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6702,7 +6787,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{62}
+	return file_placement_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -6864,12 +6949,17 @@ const file_placement_proto_rawDesc = "" +
 	"\bfeatures\x18\x01 \x03(\tR\bfeatures\"Q\n" +
 	"\fFeatureState\x12\x19\n" +
 	"\bin_force\x18\x01 \x03(\tR\ainForce\x12&\n" +
-	"\x0ffirst_on_demand\x18\x02 \x01(\x04R\rfirstOnDemand\"\x8d\x01\n" +
+	"\x0ffirst_on_demand\x18\x02 \x01(\x04R\rfirstOnDemand\"\xa3\x01\n" +
 	"\rSettingRecord\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12#\n" +
 	"\rfencing_token\x18\x03 \x01(\x04R\ffencingToken\x12-\n" +
-	"\x06tenant\x18\x04 \x01(\v2\x15.pontoonpb.AuthTenantR\x06tenant\"\x95\x01\n" +
+	"\x06tenant\x18\x04 \x01(\v2\x15.pontoonpb.AuthTenantR\x06tenant\x12\x14\n" +
+	"\x05force\x18\x05 \x01(\bR\x05force\"u\n" +
+	"\x11SettingsCondition\x12\x1a\n" +
+	"\bprefixes\x18\x01 \x03(\tR\bprefixes\x12\x16\n" +
+	"\x06digest\x18\x02 \x01(\fR\x06digest\x12,\n" +
+	"\x04more\x18\x03 \x03(\v2\x18.pontoonpb.SettingRecordR\x04more\"\x95\x01\n" +
 	"\x0eSequencerState\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\x04R\x06holder\x12\x1f\n" +
@@ -6954,7 +7044,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x03 \x01(\x04R\n" +
-	"generation\"\xf5\b\n" +
+	"generation\"\xc2\t\n" +
 	"\rPlacementCall\x125\n" +
 	"\acompact\x18\x01 \x01(\v2\x19.pontoonpb.CompactCommandH\x00R\acompact\x12<\n" +
 	"\rregister_node\x18\x02 \x01(\v2\x15.pontoonpb.NodeRecordH\x00R\fregisterNode\x12D\n" +
@@ -6978,7 +7068,8 @@ const file_placement_proto_rawDesc = "" +
 	"\x0ecompact_tenant\x18\x1e \x01(\v2\x16.pontoonpb.TenantFloorH\x00R\rcompactTenant\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06ranges\x12I\n" +
-	"\x12change_node_states\x18- \x01(\v2\x1b.pontoonpb.ChangeNodeStatesR\x10changeNodeStatesB\x06\n" +
+	"\x12change_node_states\x18- \x01(\v2\x1b.pontoonpb.ChangeNodeStatesR\x10changeNodeStates\x12K\n" +
+	"\x12settings_condition\x182 \x01(\v2\x1c.pontoonpb.SettingsConditionR\x11settingsConditionB\x06\n" +
 	"\x04kind\"\xf5\a\n" +
 	"\n" +
 	"NodeReport\x12\x12\n" +
@@ -7344,13 +7435,14 @@ const file_placement_proto_rawDesc = "" +
 	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
 	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +
 	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\x12\x16\n" +
-	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xac\f\n" +
+	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xd8\f\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x15.pontoonpb.NodeRecordR\x05nodes\x12-\n" +
 	"\x06ranges\x18\x03 \x03(\v2\x15.pontoonpb.DescriptorR\x06ranges\x124\n" +
-	"\bsettings\x18\x04 \x03(\v2\x18.pontoonpb.SettingRecordR\bsettings\x12\x14\n" +
+	"\bsettings\x18\x04 \x03(\v2\x18.pontoonpb.SettingRecordR\bsettings\x12*\n" +
+	"\x10settings_checked\x18\x96\x01 \x01(\bR\x0fsettingsChecked\x12\x14\n" +
 	"\x05floor\x18\x05 \x01(\x03R\x05floor\x12\x16\n" +
 	"\x06wanted\x18\x06 \x03(\x04R\x06wanted\x12\x14\n" +
 	"\x05whole\x18\a \x01(\bR\x05whole\x12(\n" +
@@ -7427,7 +7519,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -7450,67 +7542,68 @@ var file_placement_proto_goTypes = []any{
 	(*FinishUpgrade)(nil),       // 18: pontoonpb.FinishUpgrade
 	(*FeatureState)(nil),        // 19: pontoonpb.FeatureState
 	(*SettingRecord)(nil),       // 20: pontoonpb.SettingRecord
-	(*SequencerState)(nil),      // 21: pontoonpb.SequencerState
-	(*BookCounters)(nil),        // 22: pontoonpb.BookCounters
-	(*ExchangeRequest)(nil),     // 23: pontoonpb.ExchangeRequest
-	(*ExchangeCondition)(nil),   // 24: pontoonpb.ExchangeCondition
-	(*Registration)(nil),        // 25: pontoonpb.Registration
-	(*ExchangeAnswer)(nil),      // 26: pontoonpb.ExchangeAnswer
-	(*SequencerActivity)(nil),   // 27: pontoonpb.SequencerActivity
-	(*Standing)(nil),            // 28: pontoonpb.Standing
-	(*PlacementCall)(nil),       // 29: pontoonpb.PlacementCall
-	(*NodeReport)(nil),          // 30: pontoonpb.NodeReport
-	(*WriteSample)(nil),         // 31: pontoonpb.WriteSample
-	(*NodeProblem)(nil),         // 32: pontoonpb.NodeProblem
-	(*DiskReport)(nil),          // 33: pontoonpb.DiskReport
-	(*FailedReplica)(nil),       // 34: pontoonpb.FailedReplica
-	(*LinkReport)(nil),          // 35: pontoonpb.LinkReport
-	(*Rates)(nil),               // 36: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 37: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 38: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 39: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 40: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 41: pontoonpb.RangeReport
-	(*Cut)(nil),                 // 42: pontoonpb.Cut
-	(*Division)(nil),            // 43: pontoonpb.Division
-	(*PlanQuery)(nil),           // 44: pontoonpb.PlanQuery
-	(*RuleQuery)(nil),           // 45: pontoonpb.RuleQuery
-	(*RuleReport)(nil),          // 46: pontoonpb.RuleReport
-	(*RuleStatus)(nil),          // 47: pontoonpb.RuleStatus
-	(*PlanReply)(nil),           // 48: pontoonpb.PlanReply
-	(*RangeLimit)(nil),          // 49: pontoonpb.RangeLimit
-	(*BalanceHistory)(nil),      // 50: pontoonpb.BalanceHistory
-	(*CauseTotals)(nil),         // 51: pontoonpb.CauseTotals
-	(*StepTotals)(nil),          // 52: pontoonpb.StepTotals
-	(*PastChange)(nil),          // 53: pontoonpb.PastChange
-	(*Repairs)(nil),             // 54: pontoonpb.Repairs
-	(*FaultTolerance)(nil),      // 55: pontoonpb.FaultTolerance
-	(*RuleTolerance)(nil),       // 56: pontoonpb.RuleTolerance
-	(*DomainTolerance)(nil),     // 57: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 58: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 59: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 60: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 61: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 62: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 63: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 64: pontoonpb.GossipNotice
-	nil,                         // 65: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 66: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 67: pontoonpb.ChangeNodeStates.SeenEntry
-	nil,                         // 68: pontoonpb.SequencerActivity.LastEntry
-	nil,                         // 69: pontoonpb.PlacementReply.DivideEntry
-	(*Descriptor)(nil),          // 70: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 71: pontoonpb.AuthCommand
-	(*DecisionCommand)(nil),     // 72: pontoonpb.DecisionCommand
-	(*AuthTenant)(nil),          // 73: pontoonpb.AuthTenant
-	(*LockHolder)(nil),          // 74: pontoonpb.LockHolder
-	(*SequencerAuthority)(nil),  // 75: pontoonpb.SequencerAuthority
-	(*DecideCall)(nil),          // 76: pontoonpb.DecideCall
-	(*KeySpan)(nil),             // 77: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 78: pontoonpb.AuthDelta
-	(*Error)(nil),               // 79: pontoonpb.Error
-	(*AuthChange)(nil),          // 80: pontoonpb.AuthChange
-	(*DecideReply)(nil),         // 81: pontoonpb.DecideReply
+	(*SettingsCondition)(nil),   // 21: pontoonpb.SettingsCondition
+	(*SequencerState)(nil),      // 22: pontoonpb.SequencerState
+	(*BookCounters)(nil),        // 23: pontoonpb.BookCounters
+	(*ExchangeRequest)(nil),     // 24: pontoonpb.ExchangeRequest
+	(*ExchangeCondition)(nil),   // 25: pontoonpb.ExchangeCondition
+	(*Registration)(nil),        // 26: pontoonpb.Registration
+	(*ExchangeAnswer)(nil),      // 27: pontoonpb.ExchangeAnswer
+	(*SequencerActivity)(nil),   // 28: pontoonpb.SequencerActivity
+	(*Standing)(nil),            // 29: pontoonpb.Standing
+	(*PlacementCall)(nil),       // 30: pontoonpb.PlacementCall
+	(*NodeReport)(nil),          // 31: pontoonpb.NodeReport
+	(*WriteSample)(nil),         // 32: pontoonpb.WriteSample
+	(*NodeProblem)(nil),         // 33: pontoonpb.NodeProblem
+	(*DiskReport)(nil),          // 34: pontoonpb.DiskReport
+	(*FailedReplica)(nil),       // 35: pontoonpb.FailedReplica
+	(*LinkReport)(nil),          // 36: pontoonpb.LinkReport
+	(*Rates)(nil),               // 37: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 38: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 39: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 40: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 41: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 42: pontoonpb.RangeReport
+	(*Cut)(nil),                 // 43: pontoonpb.Cut
+	(*Division)(nil),            // 44: pontoonpb.Division
+	(*PlanQuery)(nil),           // 45: pontoonpb.PlanQuery
+	(*RuleQuery)(nil),           // 46: pontoonpb.RuleQuery
+	(*RuleReport)(nil),          // 47: pontoonpb.RuleReport
+	(*RuleStatus)(nil),          // 48: pontoonpb.RuleStatus
+	(*PlanReply)(nil),           // 49: pontoonpb.PlanReply
+	(*RangeLimit)(nil),          // 50: pontoonpb.RangeLimit
+	(*BalanceHistory)(nil),      // 51: pontoonpb.BalanceHistory
+	(*CauseTotals)(nil),         // 52: pontoonpb.CauseTotals
+	(*StepTotals)(nil),          // 53: pontoonpb.StepTotals
+	(*PastChange)(nil),          // 54: pontoonpb.PastChange
+	(*Repairs)(nil),             // 55: pontoonpb.Repairs
+	(*FaultTolerance)(nil),      // 56: pontoonpb.FaultTolerance
+	(*RuleTolerance)(nil),       // 57: pontoonpb.RuleTolerance
+	(*DomainTolerance)(nil),     // 58: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 59: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 60: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 61: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 62: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 63: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 64: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 65: pontoonpb.GossipNotice
+	nil,                         // 66: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 67: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 68: pontoonpb.ChangeNodeStates.SeenEntry
+	nil,                         // 69: pontoonpb.SequencerActivity.LastEntry
+	nil,                         // 70: pontoonpb.PlacementReply.DivideEntry
+	(*Descriptor)(nil),          // 71: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 72: pontoonpb.AuthCommand
+	(*DecisionCommand)(nil),     // 73: pontoonpb.DecisionCommand
+	(*AuthTenant)(nil),          // 74: pontoonpb.AuthTenant
+	(*LockHolder)(nil),          // 75: pontoonpb.LockHolder
+	(*SequencerAuthority)(nil),  // 76: pontoonpb.SequencerAuthority
+	(*DecideCall)(nil),          // 77: pontoonpb.DecideCall
+	(*KeySpan)(nil),             // 78: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 79: pontoonpb.AuthDelta
+	(*Error)(nil),               // 80: pontoonpb.Error
+	(*AuthChange)(nil),          // 81: pontoonpb.AuthChange
+	(*DecideReply)(nil),         // 82: pontoonpb.DecideReply
 }
 var file_placement_proto_depIdxs = []int32{
 	3,   // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -7518,7 +7611,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,   // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,   // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	10,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	70,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	71,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	9,   // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	20,  // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	10,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -7528,108 +7621,110 @@ var file_placement_proto_depIdxs = []int32{
 	15,  // 12: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	16,  // 13: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	17,  // 14: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	71,  // 15: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	72,  // 15: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	18,  // 16: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	72,  // 17: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
+	73,  // 17: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
 	7,   // 18: pontoonpb.PlacementCommand.compact_tenant:type_name -> pontoonpb.TenantFloor
 	7,   // 19: pontoonpb.TenantFloors.rows:type_name -> pontoonpb.TenantFloor
-	65,  // 20: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	66,  // 20: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,   // 21: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,   // 22: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	66,  // 23: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	67,  // 23: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
 	0,   // 24: pontoonpb.ChangeNodeStates.state:type_name -> pontoonpb.NodeState
-	67,  // 25: pontoonpb.ChangeNodeStates.seen:type_name -> pontoonpb.ChangeNodeStates.SeenEntry
-	73,  // 26: pontoonpb.SettingRecord.tenant:type_name -> pontoonpb.AuthTenant
-	16,  // 27: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
-	25,  // 28: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
-	24,  // 29: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
-	74,  // 30: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
-	1,   // 31: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
-	28,  // 32: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	75,  // 33: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
-	27,  // 34: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	68,  // 35: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
-	6,   // 36: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
-	10,  // 37: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
-	9,   // 38: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	20,  // 39: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	70,  // 40: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	61,  // 41: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
-	30,  // 42: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
-	10,  // 43: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
-	11,  // 44: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
-	14,  // 45: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
-	15,  // 46: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	44,  // 47: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
-	16,  // 48: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
-	17,  // 49: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	71,  // 50: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
-	18,  // 51: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	76,  // 52: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
-	7,   // 53: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
-	12,  // 54: pontoonpb.PlacementCall.change_node_states:type_name -> pontoonpb.ChangeNodeStates
-	41,  // 55: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	38,  // 56: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	36,  // 57: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	37,  // 58: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	35,  // 59: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	34,  // 60: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
-	33,  // 61: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
-	32,  // 62: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
-	31,  // 63: pontoonpb.NodeReport.write_samples:type_name -> pontoonpb.WriteSample
-	39,  // 64: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	43,  // 65: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
-	42,  // 66: pontoonpb.RangeReport.cuts:type_name -> pontoonpb.Cut
-	11,  // 67: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	14,  // 68: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	45,  // 69: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	20,  // 70: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	20,  // 71: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	47,  // 72: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	55,  // 73: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
-	46,  // 74: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	59,  // 75: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	59,  // 76: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	14,  // 77: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	60,  // 78: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	59,  // 79: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	40,  // 80: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	59,  // 81: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	54,  // 82: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
-	55,  // 83: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	55,  // 84: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	58,  // 85: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	13,  // 86: pontoonpb.PlanReply.verdict:type_name -> pontoonpb.NodeVerdict
-	50,  // 87: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
-	49,  // 88: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
-	51,  // 89: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
-	53,  // 90: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
-	52,  // 91: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
-	52,  // 92: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
-	57,  // 93: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	56,  // 94: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	55,  // 95: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	10,  // 96: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	77,  // 97: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	10,  // 98: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	70,  // 99: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	20,  // 100: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	48,  // 101: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	14,  // 102: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	78,  // 103: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	79,  // 104: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	80,  // 105: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	40,  // 106: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	62,  // 107: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	69,  // 108: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	81,  // 109: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
-	8,   // 110: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
-	0,   // 111: pontoonpb.ChangeNodeStates.SeenEntry.value:type_name -> pontoonpb.NodeState
-	112, // [112:112] is the sub-list for method output_type
-	112, // [112:112] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	68,  // 25: pontoonpb.ChangeNodeStates.seen:type_name -> pontoonpb.ChangeNodeStates.SeenEntry
+	74,  // 26: pontoonpb.SettingRecord.tenant:type_name -> pontoonpb.AuthTenant
+	20,  // 27: pontoonpb.SettingsCondition.more:type_name -> pontoonpb.SettingRecord
+	16,  // 28: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
+	26,  // 29: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
+	25,  // 30: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
+	75,  // 31: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
+	1,   // 32: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
+	29,  // 33: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
+	76,  // 34: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	28,  // 35: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
+	69,  // 36: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	6,   // 37: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
+	10,  // 38: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
+	9,   // 39: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	20,  // 40: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
+	71,  // 41: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	62,  // 42: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	31,  // 43: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
+	10,  // 44: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
+	11,  // 45: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
+	14,  // 46: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
+	15,  // 47: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
+	45,  // 48: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	16,  // 49: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
+	17,  // 50: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
+	72,  // 51: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	18,  // 52: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	77,  // 53: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
+	7,   // 54: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
+	12,  // 55: pontoonpb.PlacementCall.change_node_states:type_name -> pontoonpb.ChangeNodeStates
+	21,  // 56: pontoonpb.PlacementCall.settings_condition:type_name -> pontoonpb.SettingsCondition
+	42,  // 57: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	39,  // 58: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	37,  // 59: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	38,  // 60: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	36,  // 61: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	35,  // 62: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	34,  // 63: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
+	33,  // 64: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
+	32,  // 65: pontoonpb.NodeReport.write_samples:type_name -> pontoonpb.WriteSample
+	40,  // 66: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	44,  // 67: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
+	43,  // 68: pontoonpb.RangeReport.cuts:type_name -> pontoonpb.Cut
+	11,  // 69: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	14,  // 70: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	46,  // 71: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	20,  // 72: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	20,  // 73: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	48,  // 74: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	56,  // 75: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	47,  // 76: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	60,  // 77: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	60,  // 78: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	14,  // 79: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	61,  // 80: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	60,  // 81: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	41,  // 82: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	60,  // 83: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	55,  // 84: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	56,  // 85: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	56,  // 86: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	59,  // 87: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	13,  // 88: pontoonpb.PlanReply.verdict:type_name -> pontoonpb.NodeVerdict
+	51,  // 89: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
+	50,  // 90: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
+	52,  // 91: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
+	54,  // 92: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
+	53,  // 93: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
+	53,  // 94: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
+	58,  // 95: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	57,  // 96: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	56,  // 97: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	10,  // 98: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	78,  // 99: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	10,  // 100: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	71,  // 101: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	20,  // 102: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	49,  // 103: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	14,  // 104: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	79,  // 105: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	80,  // 106: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	81,  // 107: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	41,  // 108: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	63,  // 109: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	70,  // 110: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	82,  // 111: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
+	8,   // 112: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
+	0,   // 113: pontoonpb.ChangeNodeStates.SeenEntry.value:type_name -> pontoonpb.NodeState
+	114, // [114:114] is the sub-list for method output_type
+	114, // [114:114] is the sub-list for method input_type
+	114, // [114:114] is the sub-list for extension type_name
+	114, // [114:114] is the sub-list for extension extendee
+	0,   // [0:114] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -7661,7 +7756,7 @@ func file_placement_proto_init() {
 		(*PlacementCommand_Decide)(nil),
 		(*PlacementCommand_CompactTenant)(nil),
 	}
-	file_placement_proto_msgTypes[27].OneofWrappers = []any{
+	file_placement_proto_msgTypes[28].OneofWrappers = []any{
 		(*PlacementCall_Compact)(nil),
 		(*PlacementCall_RegisterNode)(nil),
 		(*PlacementCall_AllocateRanges)(nil),
@@ -7689,7 +7784,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   68,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -137,3 +137,9 @@ func (t *Target) OpenLoss(now time.Time) *Loss {
 	}
 	return &l
 }
+
+// Text describes a loss for operators.
+func (l *Loss) Text(format func(time.Time) string) string {
+	return fmt.Sprintf("earlier backups are missing: at %s, the location no longer contained the backup of revision %d "+
+		"(%s). Check that it is mounted; pontoon backup list shows what remains", format(l.Noticed), l.Revision, format(l.Time))
+}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -44,6 +45,21 @@ type Schedule struct {
 	Name string `json:"name,omitempty"`
 }
 
+// DefaultSchedule has the fields that a new schedule gets unless an operator sets them.
+var DefaultSchedule = Schedule{Every: 5 * time.Minute, Full: 7 * 24 * time.Hour, HoldMax: 24 * time.Hour}
+
+// Summary describes a schedule.
+func (s *Schedule) Summary() string {
+	text := fmt.Sprintf("every %s, full backup every %s", humanize.Days(s.Every), humanize.Days(s.Full))
+	if s.Keep > 0 {
+		text += ", kept for " + humanize.Days(s.Keep)
+	}
+	if len(s.Recipients) > 0 {
+		text += ", encrypted"
+	}
+	return text
+}
+
 // Check returns an error if a schedule is invalid.
 func (s *Schedule) Check() error {
 	switch {
@@ -53,6 +69,8 @@ func (s *Schedule) Check() error {
 		return fmt.Errorf("invalid --full %v: expected at least --every (%v)", s.Full, s.Every)
 	case s.Keep != 0 && s.Keep < s.Every:
 		return fmt.Errorf("invalid --keep %v: expected at least --every (%v)", s.Keep, s.Every)
+	case s.HoldMax < 0:
+		return fmt.Errorf("invalid --hold-max %v: expected at least 0", s.HoldMax)
 	}
 	_, err := archive.ParseRecipients(s.Recipients) // includes a trial encryption
 	return err

@@ -4,8 +4,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // A restored cluster has another history than the original, so it cannot continue in the original's locations. It gets their
@@ -25,9 +23,4 @@ func Stopped(settings map[string][]byte) (out []*Target) {
 		}
 	}
 	return out
-}
-
-// RemoveStopped returns the setting that removes a stopped schedule.
-func RemoveStopped(location string) *pontoonpb.SettingRecord {
-	return &pontoonpb.SettingRecord{Name: stoppedPrefix + location}
 }

@@ -1,12 +1,12 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
-	"strings"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -20,7 +20,6 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
-	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -344,24 +343,22 @@ func (w backupWitness) Disks(ctx context.Context) (disks []uint64, err error) {
 	return disks, err
 }
 
-// operatorSettings returns the settings that a backup saves: those that operators have made. The others are
-// state that the cluster keeps for itself, and that means nothing to a restored one.
+// operatorSettings returns the settings that a backup saves.
 func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, error) {
 	all, err := a.n.client.CurrentSettings(ctx)
-	maps.DeleteFunc(all, func(name string, value []byte) bool {
-		isSchedule := strings.HasPrefix(name, setting.SchedulePrefix) || strings.HasPrefix(name, setting.StoppedSchedulePrefix)
-		stateOfBackups := strings.HasPrefix(name, backupSettings) && !isSchedule
-		return len(value) == 0 || describesNodes(name) || stateOfBackups || name == overview.PausedSetting
-	})
-	return all, err
+	return setting.Saved(all), err
 }
 
-// describesNodes reports whether a setting is the cluster's own state about its nodes and ranges.
-func describesNodes(name string) bool {
-	switch name {
-	case overview.EventsSetting, overview.RecoveriesSetting,
-		placement.LeadersSetting, placement.ReplicationSetting, setting.Shares, setting.Staging, setting.Links, setting.KubernetesMembers:
-		return true
+// checkOwner is records.Service.CheckOwner.
+func (a *archiver) checkOwner(ctx context.Context, location string, settings map[string][]byte) error {
+	if filepath.IsAbs(location) && a.n.cfg.Archive == nil { // an empty prefix of a bucket is unused, but a directory may be unmounted
+		if ok, err := backupstore.Exists(ctx, location); !ok {
+			return cmp.Or(err, fmt.Errorf("it does not exist on %s", a.n.cfg.Name))
+		}
 	}
-	return strings.HasPrefix(name, overview.CorruptPrefix)
+	to, err := a.archive(location)
+	if err != nil {
+		return err
+	}
+	return to.CheckOwner(ctx, a.n.id.ClusterID, settings)
 }

@@ -5,8 +5,8 @@ import (
 	"context"
 	"math"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -30,8 +30,8 @@ func (n *Node) SetNodeState(ctx context.Context, id ids.NodeID, s pontoonpb.Node
 
 // PutSetting sets one of the cluster's settings. It rejects an invalid value.
 func (n *Node) PutSetting(ctx context.Context, name string, value []byte) error {
-	if err := settingcheck.Usable(name, value); err != nil {
-		return err
+	if err := setting.Check(name, value); err != nil { // the placement leader checks too, but may run an earlier release
+		return setting.Invalid(err)
 	}
 	return n.client.PutSetting(ctx, name, value)
 }

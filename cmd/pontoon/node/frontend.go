@@ -244,6 +244,7 @@ func (f *frontend) newServices() (*api.Services, error) {
 		Wall: n.wall, Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks,
 		Adoptions: f.adoptions, Tokens: n.client, Splits: n.ranges,
 		CaughtUp: n.registrar.gate,
+		Records:  f.newRecords(),
 		Tenants:  &tenancy.Node{Placement: n.client.Tenancy(), Floors: n.users.Floors, AutoCompaction: c.AutoCompaction.Enabled()},
 	})
 }

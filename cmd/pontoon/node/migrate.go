@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -65,7 +66,7 @@ func forcedSettings(k *catalog.Catalog, lastWrite ids.Revision) map[string][]byt
 	settings := k.Settings()
 	maps.DeleteFunc(settings, func(name string, value []byte) bool {
 		followsFromKeys := strings.HasPrefix(name, gate.SettingPrefix) && !strings.HasPrefix(name, gate.FenceSetting)
-		return len(value) == 0 || describesNodes(name) || followsFromKeys
+		return len(value) == 0 || setting.RecordOf(name).Backup == setting.NotSaved || followsFromKeys
 	})
 	var disks []uint64
 	for _, n := range k.Nodes() {

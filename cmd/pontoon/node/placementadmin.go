@@ -2,20 +2,15 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/api"
-	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cluster/nodechange"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -58,35 +53,14 @@ func (s placementAdmin) EndJob(ctx context.Context, id uint64) error {
 }
 
 func (s placementAdmin) Settings(ctx context.Context) (map[string][]byte, error) {
-	return withoutHidden(s.n.client.StaleSettings(ctx))
+	return s.n.client.StaleSettings(ctx)
 }
 
 func (s placementAdmin) CurrentSettings(ctx context.Context) (map[string][]byte, error) {
-	return withoutHidden(s.n.client.CurrentSettings(ctx))
-}
-
-func withoutHidden(all map[string][]byte, err error) (map[string][]byte, error) {
-	delete(all, overview.EventsSetting) // Overview shows both
-	delete(all, overview.RecoveriesSetting)
-	delete(all, archive.SecretSetting)
-	return all, err
+	return s.n.client.CurrentSettings(ctx)
 }
 
 func (s placementAdmin) PutSetting(ctx context.Context, name string, value []byte) error {
-	if name == gate.ReleaseSetting {
-		r, err := gate.ParseRelease(value)
-		if err != nil {
-			return setting.Invalid(err)
-		}
-		err = r.Execute(ctx, s.n.frontend.leases)
-		if ambiguous, ok := errors.AsType[*ids.AmbiguousError](err); ok {
-			return &ids.UnavailableError{Reason: ambiguous.Reason} // a release can be repeated
-		}
-		return err
-	}
-	if err := settingcheck.FromClient(name, value); err != nil {
-		return err
-	}
 	if err := s.n.PutSetting(ctx, name, value); err != nil {
 		return err
 	}
@@ -137,27 +111,6 @@ func (s placementAdmin) RangesAlone(r *pontoonpb.RangesRequest) (*pontoonpb.Rang
 	return overview.Rows(s.knownAlone(), r)
 }
 
-// NoteSetting records which user has paused schedulers, and when.
-func (s placementAdmin) NoteSetting(ctx context.Context, name string, value []byte, user string) error {
-	if name != placement.BalanceSetting {
-		return nil
-	}
-	set, err := placement.SettingsOf(balancer.Settings{}, value, nil)
-	if err != nil {
-		return err
-	}
-	all, err := s.n.client.CurrentSettings(ctx)
-	if err != nil {
-		return err
-	}
-	by := overview.PausedBy{User: user, Unix: s.n.wall.Now().Unix()}
-	noted := overview.NotePaused(all[overview.PausedSetting], set.Paused, by)
-	if noted == nil {
-		return nil
-	}
-	return s.n.PutSetting(ctx, overview.PausedSetting, noted)
-}
-
 // knownAlone returns what this node knows without contacting others: all nodes and ranges if it has a placement
 // replica, and otherwise its own ranges.
 func (s placementAdmin) knownAlone() *overview.State {
@@ -197,11 +150,23 @@ func (s placementAdmin) addSettings(ctx context.Context, out *pontoonpb.Overview
 		out.Errors = append(out.Errors, "failed to read the state of backups: "+err.Error())
 		return
 	}
-	overview.Add(out, settingcheck.Problems(settings)...)
+	overview.Add(out, invalidSettings(settings)...)
 	targets, now := job.Targets(settings), s.n.wall.Now()
 	overview.Add(out, backupProblems(targets, now)...)
 	overview.Add(out, slices.Concat(misdatedBackups(targets, now), stoppedSchedules(settings))...)
 	out.Backups = backupOverview(targets, now)
+}
+
+// invalidSettingsMax limits the values that status names. The others appear once these are corrected.
+const invalidSettingsMax = 20
+
+// invalidSettings reports the stored values that are ignored.
+func invalidSettings(stored map[string][]byte) (out []*pontoonpb.Problem) {
+	errs := setting.Ignored(stored)
+	for _, err := range errs[:min(len(errs), invalidSettingsMax)] {
+		out = append(out, problem.SettingInvalid.New("a stored value is ignored: "+err.Error()))
+	}
+	return out
 }
 
 // stoppedSchedules warns of the schedules that a restore has stopped.

@@ -31,11 +31,16 @@ type Release struct {
 
 // ParseRelease reads a value of ReleaseSetting.
 func ParseRelease(value []byte) (r Release, err error) {
-	ordinary := func(h Hold) bool { return h.HeldTTL < HeldTTLMin }
-	if json.Unmarshal(value, &r) != nil || len(r.Leases) > ReleaseMax || slices.ContainsFunc(r.Leases, ordinary) {
+	if json.Unmarshal(value, &r) != nil || !r.Valid() {
 		return r, invalid(ReleaseSetting, value)
 	}
 	return r, nil
+}
+
+// Valid reports whether a release is within the limit, and cannot affect an ordinary lease.
+func (r Release) Valid() bool {
+	ordinary := func(h Hold) bool { return h.HeldTTL < HeldTTLMin }
+	return len(r.Leases) <= ReleaseMax && !slices.ContainsFunc(r.Leases, ordinary)
 }
 
 // Leases is the part of the lease service that a Release needs.

@@ -26,7 +26,7 @@ const (
 	PartialValue   = "[]"
 	// RevisionSetting holds a decimal revision, to which the sequencer skips if it is behind.
 	RevisionSetting = SettingPrefix + "min-revision"
-	// ReleaseSetting takes a Release as JSON. It is executed, and not stored.
+	// ReleaseSetting takes a Release as JSON. It is executed, and not stored. Only the adopters of 0.9.0 put it.
 	ReleaseSetting = SettingPrefix + "release-leases"
 )
 

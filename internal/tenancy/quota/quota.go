@@ -33,6 +33,17 @@ func (l *Limits) ByName() map[string]*int64 {
 	}
 }
 
+// Map returns the limits that are set, by name.
+func (l *Limits) Map() map[string]int64 {
+	set := map[string]int64{}
+	for name, limit := range l.ByName() {
+		if *limit != 0 {
+			set[name] = *limit
+		}
+	}
+	return set
+}
+
 // Quota is the limits of a prefix of etcd keys, or of a user.
 type Quota struct {
 	Prefix, User string // one of them is set

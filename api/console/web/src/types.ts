@@ -86,11 +86,23 @@ export interface BalanceHistory {
   changes?: PastChange[]
 }
 
+export interface BalanceSetResponse {
+  effects?: ChangeEffects
+  settings?: Record<string, string>
+  paused?: string[]
+}
+
 export interface CauseTotals {
   cause?: string
   meaning?: string
   hour?: StepTotals
   day?: StepTotals
+}
+
+export interface ChangeEffects {
+  changed?: boolean
+  lines?: string[]
+  warnings?: string[]
 }
 
 export interface Coming {
@@ -635,6 +647,7 @@ export interface SettingRecord {
   value?: string
   fencing_token?: string
   tenant?: AuthTenant
+  force?: boolean
 }
 
 export interface SettingsResponse {

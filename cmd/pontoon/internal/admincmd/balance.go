@@ -2,9 +2,9 @@ package admincmd
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -12,7 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -287,13 +286,7 @@ var schedulers = [][2]string{
 	{"merge", "merges adjacent ranges"},
 }
 
-func schedulerNames() []string {
-	names := make([]string, len(schedulers))
-	for i, s := range schedulers {
-		names[i] = s[0]
-	}
-	return names
-}
+func schedulerNames() []string { return slices.Clone(setting.Schedulers) }
 
 func newBalancePauseCommand() *cobra.Command {
 	list := make([]string, len(schedulers))
@@ -322,58 +315,27 @@ func newBalanceResumeCommand() *cobra.Command {
 
 // newPauseCommand completes a command that pauses or resumes schedulers.
 func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
-	var o cli.ChangeOptions
+	var (
+		o    = cli.ChangeOptions{Needs: cli.OperatorRole}
+		view cli.ViewOptions
+	)
 	cmd.ValidArgsFunction = func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 		names := slices.DeleteFunc(schedulerNames(), func(s string) bool { return slices.Contains(args, s) })
 		return names, cobra.ShellCompDirectiveNoFileComp
 	}
-	cmd.Args = func(_ *cobra.Command, args []string) error {
-		for _, arg := range args {
-			if !slices.Contains(schedulerNames(), arg) {
-				return &cli.UsageError{Err: fmt.Errorf("unknown scheduler %q: expected one of %s", arg, strings.Join(schedulerNames(), ", "))}
-			}
-		}
-		return nil
-	}
+	cmd.Args = cobra.ArbitraryArgs
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			// Without names, a pause leaves the scheduler `finish` running: a move that has begun should be
 			// completed.
 			args = slices.DeleteFunc(schedulerNames(), func(name string) bool { return paused && name == "finish" })
 		}
-		return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-			r, err := getReplication(ctx, a, cli.ToChange)
-			if err != nil {
-				return err
-			}
-			r.printIgnored(cmd.OutOrStdout())
-			set := r.set
-			is := set.paused()
-			for _, name := range args {
-				is[name] = paused
-			}
-			names := slices.DeleteFunc(schedulerNames(), func(s string) bool { return !is[s] })
-			text := strings.Join(names, ", ")
-			if len(names) == 0 {
-				text = "none"
-			}
-			fmt.Fprintf(cmd.OutOrStdout(), "Paused schedulers after this change: %s.\n", text)
-			if slices.Contains(names, "repair") {
-				fmt.Fprintln(cmd.OutOrStdout(), "While repair is paused, lost replicas are not replaced.")
-			}
-			if ok, err := o.Agreed(cmd); !ok {
-				return err
-			}
-			set.setPaused(names)
-			if err := putBalanceSettings(ctx, a, set); err != nil {
-				return err
-			}
-			fmt.Fprintln(cmd.OutOrStdout(), "Done.")
-			return nil
-		})
+		if paused {
+			return changeBalance(cmd, &o, &view, &pontoonpb.BalanceSetRequest{Pause: args})
+		}
+		return changeBalance(cmd, &o, &view, &pontoonpb.BalanceSetRequest{Resume: args})
 	}
-	o.Needs = cli.OperatorRole
-	o.Register(cmd, false)
+	o.RegisterWithOutput(cmd, &view)
 	return cmd
 }
 
@@ -400,18 +362,27 @@ func newBalanceSettingsCommand() *cobra.Command {
 			set = append(set, args...)
 			if len(set) == 0 {
 				return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-					r, err := getReplication(ctx, a, cli.ToShow)
-					t := r.table()
+					stored, err := a.SettingValues(ctx)
+					t := newSettingTable(setting.ReadRebalancing(stored))
 					if err == nil {
 						t.addRangeLimit(ctx, a)
 					}
 					return t, err
 				})
 			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				c.ConnOptions = o.ConnOptions // copied here, because only now do the options include the environment
-				return changeBalance(ctx, &c, cmd, a, set, force)
-			})
+			req := &pontoonpb.BalanceSetRequest{Settings: map[string]string{}, Force: force}
+			for _, change := range set {
+				name, value, ok := strings.Cut(change, "=")
+				if !ok {
+					return &cli.UsageError{Err: fmt.Errorf("invalid setting %q: expected NAME=VALUE", change)}
+				}
+				req.Settings[name] = value
+			}
+			if err := o.FromEnv(cli.ReadEnviron(os.Environ())); err != nil {
+				return err
+			}
+			c.ConnOptions = o.ConnOptions // copied here, because only now do the options include the environment
+			return changeBalance(cmd, &c, &o, req)
 		},
 	}
 	o.Register(cmd)
@@ -422,76 +393,43 @@ func newBalanceSettingsCommand() *cobra.Command {
 	return cmd
 }
 
-func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, changes []string, force bool) error {
-	set, err := getReplication(ctx, a, cli.ToChange)
-	if err != nil {
-		return err
+// forceFitUsage describes the flag that skips the forecast of disk space.
+const forceFitUsage = "make the change even if its replicas may not fit on the disks"
+
+// balanceChange is the output of the commands that change rebalancing settings or pauses.
+type balanceChange struct {
+	cli.Outcome
+	Settings map[string]string `json:"settings"` // all, after the change
+	Paused   []string          `json:"paused"`
+
+	confirmed bool
+}
+
+// Print writes the outcome. The effects were printed before the confirmation.
+func (c *balanceChange) Print(w io.Writer, _ bool) error {
+	if c.confirmed {
+		fmt.Fprintln(w, "Done.")
 	}
-	old, _ := set.settings() // it has only the valid ones
-	set.printIgnored(cmd.OutOrStdout())
-	changesSize := false
-	for _, change := range changes {
-		name, value, ok := strings.Cut(change, "=")
-		if !ok {
-			return &cli.UsageError{Err: fmt.Errorf("invalid setting %q: expected NAME=VALUE", change)}
-		}
-		s, err := balanceSettingNamed(name)
-		if err != nil {
-			return err
-		}
-		changesSize = changesSize || s == setting.SplitBytes || s == setting.MergeBytes
-		before := set.text(s)
-		if err := set.change(s, value); err != nil {
-			return &cli.UsageError{Err: fmt.Errorf("%s: %w", s.Name, err)}
-		}
-		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %s (currently %s).\n", s.Name, set.text(s), before)
-	}
-	set.set.warnOfMergeCap(cmd.OutOrStdout())
-	if changesSize {
-		set.set.warnOfFixedSize(cmd.OutOrStdout())
-	}
-	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, set, force); err != nil {
-		return err
-	}
-	if err := warnOfUnknownLabels(ctx, a, cmd.OutOrStdout(), old, set); err != nil {
-		return err
-	}
-	if ok, err := o.Agreed(cmd); !ok {
-		return err
-	}
-	if set.follows && !old.FollowMembers { // first, so that the factor does not drop in between
-		if _, err := a.SettingPut(ctx, followMembers()); err != nil {
-			return err
-		}
-	}
-	if err := putBalanceSettings(ctx, a, set.set); err != nil {
-		return err
-	}
-	fmt.Fprintln(cmd.OutOrStdout(), "Done.")
 	return nil
 }
 
-func getReplication(ctx context.Context, a *cli.Conn, why cli.Purpose) (replication, error) {
-	r := replication{set: settingsOfBalance{}}
-	resp, err := a.Settings(ctx, why.Request())
-	if err != nil {
-		return r, err
-	}
-	for _, s := range resp.Settings {
-		r.follows = r.follows || s.Name == placement.ReplicationSetting && string(s.Value) == placement.FollowMembers
-		if s.Name == cli.BalanceSetting {
-			stored := setting.ParseBalance(s.Value)
-			r.set, r.ignored = stored.Valid, stored.Invalid
+// changeBalance previews a change, and makes it if the operator agrees.
+func changeBalance(cmd *cobra.Command, o *cli.ChangeOptions, view *cli.ViewOptions, req *pontoonpb.BalanceSetRequest) error {
+	return o.Change(cmd, view, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+		call := func(preview bool) (*balanceChange, error) {
+			req.Preview = preview
+			resp, err := cli.Typed(ctx, a.BalanceSet, req)
+			paused := append([]string{}, resp.GetPaused()...)
+			return &balanceChange{cli.NewOutcome(resp.GetEffects(), preview), resp.GetSettings(), paused, !preview}, err
 		}
-	}
-	return r, nil
-}
-
-func putBalanceSettings(ctx context.Context, a *cli.Conn, set settingsOfBalance) error {
-	value, err := json.Marshal(set)
-	if err != nil {
-		return err
-	}
-	_, err = a.SettingPut(ctx, &pontoonpb.SettingRecord{Name: cli.BalanceSetting, Value: value})
-	return err
+		preview, err := call(true)
+		if err != nil {
+			return nil, err
+		}
+		preview.PrintEffects(cmd.OutOrStdout())
+		if ok, err := o.Agreed(cmd); !ok {
+			return preview, err
+		}
+		return call(false)
+	})
 }

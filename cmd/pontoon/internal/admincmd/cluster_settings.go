@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -62,7 +61,7 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		switch {
 		case !ok || name == "":
 			return &cli.UsageError{Err: fmt.Errorf("invalid setting %q: expected NAME=VALUE", change)}
-		case name == cli.BalanceSetting:
+		case name == setting.Balance:
 			return &cli.UsageError{
 				Err: errors.New("use pontoon balance settings to change individual rebalancing settings"),
 			}
@@ -75,15 +74,16 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		if rule.ImpliesFallback(name, []byte(value)) {
 			return fmt.Errorf(`invalid value of the setting %q: a rule that excludes nodes must state "fallback"; use pontoon rule set`, name)
 		}
+		supposed := &pontoonpb.PlanQuery{SupposeSettings: []*pontoonpb.SettingRecord{{Name: name, Value: []byte(value)}}}
 		if o.DryRun { // an operator may change only some settings
-			if err := a.PutSetting(ctx, &pontoonpb.SettingRecord{Name: name, Value: []byte(value)}, true); err != nil {
+			if _, err := a.QueryPlan(ctx, supposed); err != nil {
 				return err
 			}
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %q.\n", name, value)
 		warnOfSetting(cmd.OutOrStdout(), name, value)
 		if name == setting.Replication {
-			p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{SupposeSettings: []*pontoonpb.SettingRecord{{Name: name, Value: []byte(value)}}})
+			p, err := a.QueryPlan(ctx, supposed)
 			if err != nil {
 				return err
 			}
@@ -109,7 +109,7 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 	for _, change := range changes {
 		name, value, _ := strings.Cut(change, "=")
 		if _, err := a.SettingPut(
-			ctx, &pontoonpb.SettingRecord{Name: name, Value: []byte(value)},
+			ctx, &pontoonpb.SettingRecord{Name: name, Value: []byte(value), Force: force},
 		); err != nil {
 			return err
 		}
@@ -118,9 +118,17 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 	return nil
 }
 
-// ownSettings matches the names of the settings that Pontoon reads.
-var ownSettings = regexp.MustCompile(`^(balance|replication|leaders|paused|events|events/recoveries|rules|kubernetes-members)$|` +
-	`^(quota/(prefix|user)|backup/[a-z]+|rule|adopt|corrupt)/`)
+// mustFit makes a preview fail as SettingPut would for a shortfall of disk space. If force is set, it only warns.
+func mustFit(w io.Writer, shortfall string, force bool) error {
+	if shortfall == "" {
+		return nil
+	}
+	if force {
+		printLines(w, "Warning: "+shortfall+".")
+		return nil
+	}
+	return fmt.Errorf("%s. Nothing was changed; use --force to move what fits", term.Printable(shortfall))
+}
 
 // warnOfSetting warns of a change that disrupts an adoption, or has no effect. The cluster stores a setting of any name.
 func warnOfSetting(w io.Writer, name, value string) {
@@ -128,7 +136,7 @@ func warnOfSetting(w io.Writer, name, value string) {
 		printLines(w, "Warning: this setting keeps clients out of a prefix until its adoption is cut. If you change it, the adoption "+
 			"cannot continue, and a running adopter may overwrite their writes. Use pontoon adopt cut or abort instead.")
 	}
-	if ownSettings.MatchString(name) {
+	if setting.RecordOf(name) != setting.Custom {
 		return
 	}
 	text := fmt.Sprintf("Warning: Pontoon does not read the cluster setting %q, so this has no effect.", name)

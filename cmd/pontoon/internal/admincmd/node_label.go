@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"slices"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
-	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -85,29 +83,4 @@ func printLines(w io.Writer, lines ...string) {
 	for _, line := range lines {
 		fmt.Fprintln(w, term.Printable(line))
 	}
-}
-
-// warnOfUnknownLabels warns about names in the spreadBy setting that no node has as a label. They may be typos,
-// and then replicas are not spread at all.
-func warnOfUnknownLabels(ctx context.Context, a *cli.Conn, w io.Writer, old balancer.Settings, set replication) error {
-	wanted, _ := set.settings() // the values were parsed a moment ago
-	if slices.Equal(old.SpreadBy, wanted.SpreadBy) {
-		return nil
-	}
-	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
-	if err != nil {
-		return err
-	}
-	known := map[string]bool{}
-	for _, n := range p.Nodes {
-		for name := range n.GetNode().GetLabels() {
-			known[name] = known[name] || n.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE
-		}
-	}
-	for _, name := range wanted.SpreadBy {
-		if !known[name] {
-			fmt.Fprintf(w, "Warning: no node has the label %q, so replicas will not be spread by it. See pontoon node list -o wide.\n", name)
-		}
-	}
-	return nil
 }

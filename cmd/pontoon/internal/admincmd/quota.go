@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"unicode/utf8"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
@@ -46,18 +47,73 @@ func quotaOf(cmd *cobra.Command, args []string, user string) (quota.Quota, error
 	return quota.Quota{Prefix: cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), args[0])}, nil
 }
 
-// storedQuota finds the quota that a command names. Earlier releases stored the argument without decoding it.
-func storedQuota(all map[string]quota.Quota, q quota.Quota, args []string) (quota.Quota, bool) {
-	stored, ok := all[q.Setting()]
-	if !ok && len(args) > 0 {
-		stored, ok = all[(&quota.Quota{Prefix: args[0]}).Setting()]
+// quotaChange is the output of quota set and quota remove.
+type quotaChange struct {
+	Prefix  string       `json:"prefix,omitempty"`
+	User    string       `json:"user,omitempty"`
+	Limits  quota.Limits `json:"limits"` // after the change
+	Changed bool         `json:"changed"`
+	DryRun  bool         `json:"dryRun"`
+
+	warnings []string
+}
+
+func (c *quotaChange) Warnings() []string { return c.warnings }
+
+func (c *quotaChange) Print(w io.Writer, _ bool) error {
+	q := &quota.Quota{Prefix: c.Prefix, User: c.User}
+	switch limits := cli.LimitsText(&c.Limits); {
+	case limits == "" && c.DryRun:
+		fmt.Fprintf(w, "The quota for %s will be removed.\n%s\n", q, cli.DryRunNotice)
+	case limits == "":
+		fmt.Fprintf(w, "Removed the quota for %s.\n", q)
+	case c.DryRun:
+		fmt.Fprintf(w, "%s will be limited to %s.\n%s\n", q, limits, cli.DryRunNotice)
+	default:
+		fmt.Fprintf(w, "%s is limited to %s.\n", q, limits)
 	}
-	return stored, ok
+	return nil
+}
+
+// changeQuota completes a request with the quota that a command names, and makes the call.
+func changeQuota(ctx context.Context, a *cli.Conn, q quota.Quota, args []string, req *pontoonpb.QuotaSetRequest) (*quotaChange, error) {
+	if len(args) > 0 && args[0] != q.Prefix { // earlier releases stored the argument without decoding it
+		stored, err := a.SettingValues(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if literal := (quota.Quota{Prefix: args[0]}); len(stored[q.Setting()]) == 0 && len(stored[literal.Setting()]) > 0 {
+			q = literal
+		}
+	}
+	if !utf8.ValidString(q.Prefix + q.User) { // a request cannot carry it
+		return nil, &cli.UsageError{Err: q.Check()}
+	}
+	req.Prefix, req.User = q.Prefix, q.User
+	resp, err := cli.Typed(ctx, a.QuotaSet, req)
+	if err != nil {
+		return nil, err
+	}
+	return &quotaChange{
+		Prefix: q.Prefix, User: q.User, Limits: quotasOf(resp)[0].Limits,
+		Changed: resp.Effects.GetChanged(), DryRun: req.Preview, warnings: resp.Effects.GetWarnings(),
+	}, nil
+}
+
+func quotasOf(resp *pontoonpb.QuotaSetResponse) (quotas []quota.Quota) {
+	for _, m := range resp.Quotas {
+		q := quota.Quota{Prefix: m.Prefix, User: m.User}
+		for name, limit := range q.ByName() {
+			*limit = m.Limits[name]
+		}
+		quotas = append(quotas, q)
+	}
+	return quotas
 }
 
 func newQuotaSetCommand() *cobra.Command {
 	var (
-		o      cli.ConnOptions
+		o      cli.ViewOptions
 		user   string
 		tenant cli.TenantFlag
 		limits limitFlags
@@ -77,7 +133,7 @@ removes a limit.`,
 				return err
 			}
 			if tenant.Name != "" {
-				return printTenantChange(cmd, &o, func(ctx context.Context, a *cli.Conn) (*limitedTenant, error) {
+				return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 					return limits.limitTenant(ctx, a, tenant.Name, dryRun)
 				})
 			}
@@ -85,45 +141,25 @@ removes a limit.`,
 			if err != nil {
 				return err
 			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				warned := a.WarnOfTenantName(ctx, cmd.ErrOrStderr(), q.Prefix, "pontoon tenant set")
-				all, err := getQuotas(ctx, a)
-				if err != nil {
-					return err
-				}
-				if old, ok := storedQuota(all, q, args); ok {
-					q = old
-				}
-				limits.applyTo(&q.Limits)
 				warnOfUnknownUser(ctx, cmd.ErrOrStderr(), a, user)
-				err = putQuota(ctx, cmd.OutOrStdout(), a, &q, dryRun)
+				result, err := changeQuota(ctx, a, q, args, &pontoonpb.QuotaSetRequest{Limits: limits.changed(), Preview: dryRun})
 				if err == nil && warned && !dryRun {
 					fmt.Fprintf(cmd.ErrOrStderr(), "To remove this quota again, run pontoon quota remove %s\n", args[0])
 				}
-				return err
+				return result, err
 			})
 		},
 	}
-	o.Register(cmd.Flags())
+	o.RegisterConnection(cmd.Flags())
+	o.RegisterOutput(cmd)
 	cli.RegisterUnprompted(cmd, &dryRun)
 	fs := cmd.Flags()
 	fs.StringVar(&user, "for-user", "", "limit this user instead of a prefix; not with --bytes or --keys")
 	tenant.Register(cmd, "limit this tenant instead of a prefix, as pontoon tenant set does")
 	limits.register(fs)
 	return cmd
-}
-
-func printTenantChange(cmd *cobra.Command, o *cli.ConnOptions, change func(context.Context, *cli.Conn) (*limitedTenant, error)) error {
-	return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-		t, err := change(ctx, a)
-		if err != nil {
-			return err
-		}
-		for _, warning := range t.Warnings() {
-			fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s\n", warning)
-		}
-		return t.Print(cmd.OutOrStdout(), false)
-	})
 }
 
 // warnOfUnknownUser catches a typo. That is no error, because a quota may precede its user, and also limits a certificate
@@ -138,24 +174,9 @@ func warnOfUnknownUser(ctx context.Context, w io.Writer, a *cli.Conn, user strin
 	}
 }
 
-func putQuota(ctx context.Context, out io.Writer, a *cli.Conn, q *quota.Quota, dryRun bool) error {
-	if err := q.Check(); err != nil {
-		return &cli.UsageError{Err: fmt.Errorf("%w; see pontoon quota set --help, or pontoon tenant set for a tenant", err)}
-	}
-	if err := a.PutSetting(ctx, &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()}, dryRun); err != nil {
-		return err
-	}
-	if dryRun {
-		fmt.Fprintf(out, "%s will be limited to %s.\n%s\n", q, cli.LimitsText(&q.Limits), cli.DryRunNotice)
-		return nil
-	}
-	fmt.Fprintf(out, "%s is limited to %s.\n", q, cli.LimitsText(&q.Limits))
-	return nil
-}
-
 func newQuotaRemoveCommand() *cobra.Command {
 	var (
-		o      cli.ConnOptions
+		o      cli.ViewOptions
 		user   string
 		tenant cli.TenantFlag
 		dryRun bool
@@ -170,56 +191,26 @@ func newQuotaRemoveCommand() *cobra.Command {
 				return err
 			}
 			if tenant.Name != "" {
-				return printTenantChange(cmd, &o, func(ctx context.Context, a *cli.Conn) (*limitedTenant, error) {
-					return changeTenantQuotas(ctx, a, tenant.Name, dryRun, func(q *quota.Quota) { q.Limits = quota.Limits{} })
+				return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+					return changeTenantQuotas(ctx, a, &pontoonpb.QuotaSetRequest{Tenant: tenant.Name, Remove: true, Preview: dryRun})
 				})
 			}
 			q, err := quotaOf(cmd, args, user)
 			if err != nil {
 				return err
 			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				a.WarnOfTenantName(ctx, cmd.ErrOrStderr(), q.Prefix, "--tenant")
-				all, err := getQuotas(ctx, a)
-				if err != nil {
-					return err
-				}
-				old, ok := storedQuota(all, q, args)
-				if !ok {
-					return fmt.Errorf("%s has no quota; see pontoon quota list", &q)
-				}
-				if err := a.PutSetting(ctx, &pontoonpb.SettingRecord{Name: old.Setting()}, dryRun); err != nil {
-					return err
-				}
-				if dryRun {
-					fmt.Fprintf(cmd.OutOrStdout(), "The quota for %s will be removed.\n%s\n", &old, cli.DryRunNotice)
-					return nil
-				}
-				fmt.Fprintf(cmd.OutOrStdout(), "Removed the quota for %s.\n", &old)
-				return nil
+				return changeQuota(ctx, a, q, args, &pontoonpb.QuotaSetRequest{Remove: true, Preview: dryRun})
 			})
 		},
 	}
-	o.Register(cmd.Flags())
+	o.RegisterConnection(cmd.Flags())
+	o.RegisterOutput(cmd)
 	cli.RegisterUnprompted(cmd, &dryRun)
 	cmd.Flags().StringVar(&user, "for-user", "", "remove this user's limits instead of a prefix's")
 	tenant.Register(cmd, "remove the limits of this tenant's prefix and users")
 	return cmd
-}
-
-// getQuotas returns the cluster's quotas, by the names of the settings that store them.
-func getQuotas(ctx context.Context, a *cli.Conn) (map[string]quota.Quota, error) {
-	resp, err := a.Settings(ctx, cli.ToChange.Request())
-	if err != nil {
-		return nil, err
-	}
-	all := map[string]quota.Quota{}
-	for _, s := range resp.GetSettings() {
-		if q, ok, _ := quota.Parse(s.GetName(), s.GetValue()); ok {
-			all[s.GetName()] = q
-		}
-	}
-	return all, nil
 }
 
 func newQuotaListCommand() *cobra.Command {

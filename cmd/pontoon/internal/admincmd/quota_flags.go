@@ -39,21 +39,13 @@ func (f *limitFlags) parse() error {
 	return nil
 }
 
-// applyTo changes the limits whose flags are set.
-func (f *limitFlags) applyTo(l *quota.Limits) {
-	asked := f.ByName()
-	for name, limit := range l.ByName() {
+// changed returns the limits whose flags are set, by name.
+func (f *limitFlags) changed() map[string]int64 {
+	limits := map[string]int64{}
+	for name, limit := range f.ByName() {
 		if f.flags.Changed(name) {
-			*limit = *asked[name]
+			limits[name] = *limit
 		}
 	}
-}
-
-func (f *limitFlags) anySet() bool {
-	for name := range f.ByName() {
-		if f.flags.Changed(name) {
-			return true
-		}
-	}
-	return false
+	return limits
 }

@@ -39,5 +39,16 @@ func TestSettingsReference(t *testing.T) {
 		"[backup schedules](../operate/point-in-time-recovery.md) are cluster " +
 		"settings too, with commands of their own. `pontoon cluster settings` shows all of them as they are stored.")
 	page.Printf("The server rejects invalid values. It ignores any that an earlier release stored, and status reports `setting-invalid`.")
+	page.Printf("## Stored records")
+	page.Printf("A name that ends with a slash is a prefix, and the first match applies. Settings of other names need the root role, " +
+		"and are not restored. With auth enabled, lowering a replication factor below three needs the root role too.")
+	page.Table("Name", "The cluster stores", "Read by", "Changed by", "Saved in")
+	roles := map[setting.Role]string{setting.Viewer: "viewer", setting.Operator: "operator", setting.Root: "root", setting.Nobody: "-"}
+	copies := map[setting.Backup]string{
+		setting.NotSaved: "-", setting.InForcedCopy: "-", setting.InBackups: "backups", setting.InAllCopies: "backups and snapshots",
+	}
+	for _, r := range setting.Records {
+		page.Row(golden.Code(r.Name), r.Holds, roles[r.Read], roles[r.Change], copies[r.Backup])
+	}
 	page.Check(t, "settings.md")
 }

@@ -1,7 +1,6 @@
 package admincmd
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
@@ -17,7 +17,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/placement/rule/rulefile"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -75,14 +74,14 @@ name are kept.`,
 			if err != nil {
 				return &cli.UsageError{Err: err}
 			}
-			return o.change(cmd, func(ctx context.Context, a *cli.Conn, old []*rule.Rule) (*ruleChange, error) {
+			return o.Change(cmd, &o.view, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				if err := o.tenant.Resolve(ctx, a, &r.Prefix); err != nil {
 					return nil, err
 				}
 				if file != "" {
 					warnOfTenantNames(ctx, cmd.ErrOrStderr(), a, rules)
 				}
-				return settingRules(old, rules), nil
+				return o.apply(ctx, cmd, a, rules, nil)
 			})
 		},
 	}
@@ -146,23 +145,6 @@ func ruleFor(rules []*rule.Rule, prefix string) *rule.Rule {
 	return nil
 }
 
-// settingRules returns the change that sets rules. It leaves out those that the cluster already has.
-func settingRules(old, rules []*rule.Rule) *ruleChange {
-	c, current := &ruleChange{}, rule.NewSet(old...)
-	for _, r := range rules {
-		line := fmt.Sprintf("%v will have %s", r, r.Summary())
-		if was := ruleFor(old, r.Prefix); was != nil && bytes.Equal(was.Value(), r.Value()) {
-			continue
-		} else if was != nil {
-			line += " (now: " + was.Summary() + ")"
-		} else if outer := current.Of(&ids.Descriptor{Span: ids.Span{Start: ids.UserKey([]byte(r.Prefix))}}); outer != nil {
-			line += fmt.Sprintf(". It inherits nothing from the rule for %v (%s)", outer, outer.Summary())
-		}
-		c.Set, c.Effects = append(c.Set, *r), append(c.Effects, line+".")
-	}
-	return c
-}
-
 func newRuleRemoveCommand() *cobra.Command {
 	var o ruleOptions
 	cmd := &cobra.Command{
@@ -178,7 +160,11 @@ func newRuleRemoveCommand() *cobra.Command {
 			if len(prefixes) == 0 && o.tenant.Name == "" {
 				return &cli.UsageError{Err: errors.New("specify the prefix of a rule, or --tenant; see pontoon rule list")}
 			}
-			return o.change(cmd, func(ctx context.Context, a *cli.Conn, old []*rule.Rule) (*ruleChange, error) {
+			return o.Change(cmd, &o.view, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				old, err := getRules(ctx, a)
+				if err != nil {
+					return nil, err
+				}
 				for i, arg := range prefixes {
 					prefixes[i] = storedPrefix(cmd.ErrOrStderr(), old, arg)
 					a.WarnOfTenantName(ctx, cmd.ErrOrStderr(), prefixes[i], "--tenant")
@@ -190,15 +176,7 @@ func newRuleRemoveCommand() *cobra.Command {
 					}
 				}
 				slices.Sort(prefixes)
-				c := &ruleChange{Remove: slices.Compact(prefixes)}
-				for _, prefix := range c.Remove {
-					r := ruleFor(old, prefix)
-					if r == nil {
-						return nil, fmt.Errorf("there is no rule for %q; see pontoon rule list", prefix)
-					}
-					c.Effects = append(c.Effects, fmt.Sprintf("The rule for %v (%s) will be removed.", r, r.Summary()))
-				}
-				return c, nil
+				return o.apply(ctx, cmd, a, nil, slices.Compact(prefixes))
 			})
 		},
 	}
@@ -237,19 +215,7 @@ func (o *ruleOptions) register(cmd *cobra.Command) {
 // ruleChange is the output of rule set and rule remove.
 type ruleChange struct {
 	rule.Batch
-	Effects []string `json:"effects"`
-	Applied bool     `json:"applied"`
-}
-
-// record returns the put that makes the change. A single rule keeps its own setting's name, for the audit log.
-func (c *ruleChange) record() *pontoonpb.SettingRecord {
-	switch {
-	case len(c.Set)+len(c.Remove) > 1:
-		return &pontoonpb.SettingRecord{Name: rule.BatchSetting, Value: c.Value()}
-	case len(c.Set) == 1:
-		return &pontoonpb.SettingRecord{Name: c.Set[0].Setting(), Value: c.Set[0].Value()}
-	}
-	return &pontoonpb.SettingRecord{Name: (&rule.Rule{Prefix: c.Remove[0]}).Setting()}
+	cli.Outcome
 }
 
 // Print writes the outcome. The effects were printed before the confirmation.
@@ -260,52 +226,40 @@ func (c *ruleChange) Print(w io.Writer, _ bool) error {
 	return nil
 }
 
-// change previews the change that decide derives from the present rules, and makes it if the operator agrees.
-func (o *ruleOptions) change(cmd *cobra.Command, decide func(ctx context.Context, a *cli.Conn, old []*rule.Rule) (*ruleChange, error)) error {
-	if err := o.view.CheckOutput(); err != nil {
-		return err
-	}
-	out := cmd.OutOrStdout()
-	if !o.view.IsTable() {
-		cmd.SetOut(cmd.ErrOrStderr()) // for the preview and the prompt
-	}
-	return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-		old, err := getRules(ctx, a)
-		if err != nil {
-			return err
+// apply previews a change, and makes it if the operator agrees.
+func (o *ruleOptions) apply(ctx context.Context, cmd *cobra.Command, a *cli.Conn, set []*rule.Rule, remove []string) (*ruleChange, error) {
+	for _, prefix := range remove {
+		if !utf8.ValidString(prefix) { // a request cannot carry it
+			return nil, fmt.Errorf("there is no rule for %q; see pontoon rule list", prefix)
 		}
-		c, err := decide(ctx, a, old)
-		if err != nil {
-			return err
-		}
-		if c.Effects == nil {
-			c.Effects = []string{"The cluster already has these rules; nothing was changed."}
-			printLines(cmd.OutOrStdout(), c.Effects...)
-		} else if err := o.apply(ctx, cmd, a, c); err != nil {
-			return err
-		}
-		return o.view.Write(out, cmd.ErrOrStderr(), c)
-	})
-}
-
-func (o *ruleOptions) apply(ctx context.Context, cmd *cobra.Command, a *cli.Conn, c *ruleChange) error {
-	preview, err := queryRules(ctx, a, []*pontoonpb.SettingRecord{c.record()})
-	if err == nil {
-		err = mustFit(cmd.OutOrStdout(), preview.Shortfall, o.force)
 	}
+	req := &pontoonpb.RuleSetRequest{Remove: remove, Force: o.force, Preview: true}
+	for _, r := range set {
+		req.Set = append(req.Set, &pontoonpb.PlacementRule{
+			Prefix: r.Prefix, Replicas: int32(r.Replicas), Require: r.Require, Forbid: r.Forbid, Leaders: r.Leaders, Fallback: r.Fallback,
+		})
+	}
+	preview, err := cli.Typed(ctx, a.RuleSet, req)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	c.Effects = append(c.Effects, preview.GetEffects()...)
-	for _, line := range c.Effects {
-		fmt.Fprintln(cmd.OutOrStdout(), term.Printable(line))
+	c := &ruleChange{rule.Batch{Remove: remove}, cli.NewOutcome(preview.Effects, true)}
+	for _, r := range set {
+		if !slices.Contains(preview.Unchanged, r.Prefix) {
+			c.Set = append(c.Set, *r)
+		}
+	}
+	c.PrintEffects(cmd.OutOrStdout())
+	if !preview.Effects.GetChanged() {
+		return c, nil
 	}
 	if ok, err := o.Agreed(cmd); !ok {
-		return err
+		return c, err
 	}
-	_, err = a.SettingPut(ctx, c.record())
-	c.Applied = err == nil
-	return err
+	req.Preview = false
+	resp, err := cli.Typed(ctx, a.RuleSet, req)
+	c.Applied, c.Doubts = err == nil, resp.GetEffects().GetWarnings()
+	return c, err
 }
 
 // queryRules lists the rules, or previews changes.

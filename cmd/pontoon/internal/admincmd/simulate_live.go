@@ -38,7 +38,7 @@ func liveScenario(ctx context.Context, o *cli.ConnOptions, files []string) (s *s
 
 // liveCluster reads the nodes, ranges, settings and rules of a running cluster for a simulation.
 func liveCluster(ctx context.Context, a *cli.Conn) (*balancer.Cluster, error) {
-	all, err := a.SettingValues(ctx, cli.ToShow)
+	all, err := a.SettingValues(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -8,13 +8,10 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 func newTenantSetCommand() *cobra.Command {
@@ -50,21 +47,12 @@ A change takes effect within a few seconds.`,
 
 // limitTenant applies the flags that are set to the quotas of a tenant's prefix and users.
 func (f *limitFlags) limitTenant(ctx context.Context, a *cli.Conn, name string, dryRun bool) (*limitedTenant, error) {
-	if !f.anySet() {
+	if len(f.changed()) == 0 {
 		return nil, &cli.UsageError{Err: errors.New("specify a limit, such as --bytes 16GiB; pontoon tenant show has the current ones")}
 	}
-	result, err := changeTenantQuotas(ctx, a, name, dryRun, func(q *quota.Quota) {
-		asked := q.Limits
-		f.applyTo(&asked)
-		if q.User != "" {
-			q.Connections, q.Leases = asked.Connections, asked.Leases
-		} else {
-			asked.Connections, asked.Leases = 0, 0
-			q.Limits = asked
-		}
-	})
+	result, err := changeTenantQuotas(ctx, a, &pontoonpb.QuotaSetRequest{Tenant: name, Limits: f.changed(), Preview: dryRun})
 	if err == nil {
-		result.warnings = f.belowUsage(ctx, a, name, result.Limits)
+		result.warnings = append(result.warnings, f.belowUsage(ctx, a, name, result.Limits)...)
 	}
 	return result, err
 }
@@ -97,68 +85,19 @@ func (f *limitFlags) belowUsage(ctx context.Context, a *cli.Conn, name string, l
 	return warnings
 }
 
-// changeTenantQuotas edits the quotas of a tenant's prefix and of each of its users. They are separate settings, so it checks
-// all before it stores any, and can be repeated after a failure.
-func changeTenantQuotas(ctx context.Context, a *cli.Conn, name string, dryRun bool, edit func(*quota.Quota)) (*limitedTenant, error) {
-	if name == "" {
+func changeTenantQuotas(ctx context.Context, a *cli.Conn, req *pontoonpb.QuotaSetRequest) (*limitedTenant, error) {
+	if req.Tenant == "" {
 		return nil, &cli.UsageError{Err: errors.New("expected a tenant; see pontoon tenant list")}
 	}
-	s, err := lookup.One(ctx, a.GRPC, name)
+	resp, err := cli.Typed(ctx, a.QuotaSet, req)
 	if err != nil {
 		return nil, err
 	}
-	stored, err := getQuotas(ctx, a)
-	if err != nil {
-		return nil, err
-	}
-	quotas := tenancy.Quotas(s.Tenant.Prefix, s.Users)
-	if probe := (quota.Quota{User: "any"}); len(s.Users) == 0 {
-		if edit(&probe); probe.Limits != (quota.Limits{}) {
-			return nil, fmt.Errorf("tenant %s has no user to limit: add one with pontoon tenant namespace set", s.Label)
-		}
-	}
-	var changes []*pontoonpb.SettingRecord
-	for i := range quotas {
-		q := &quotas[i]
-		was := stored[q.Setting()].Limits
-		q.Limits = was
-		switch edit(q); q.Limits {
-		case was:
-		case quota.Limits{}:
-			changes = append(changes, &pontoonpb.SettingRecord{Name: q.Setting()})
-		default:
-			if err := q.Check(); err != nil {
-				return nil, &cli.UsageError{Err: err}
-			}
-			changes = append(changes, &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()})
-		}
-	}
-	result := newLimitedTenant(s, quotas)
-	if result.DryRun, result.Changed = dryRun, len(changes) > 0; !result.Changed {
-		return result, nil
-	}
-	if dryRun {
-		_, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{SupposeSettings: changes})
-		return result, err
-	}
-	return result, putTenantQuotas(ctx, a, s, changes)
-}
-
-func putTenantQuotas(ctx context.Context, a *cli.Conn, s *pontoonpb.TenantStatus, changes []*pontoonpb.SettingRecord) error {
-	for _, change := range changes {
-		change.Tenant = s.Tenant
-		if _, err := a.SettingPut(ctx, change); errors.Is(err, tenancy.ErrGone) {
-			return err
-		} else if err != nil {
-			return fmt.Errorf("failed to change all limits of tenant %s: %s; run the command again", s.Label, cli.Plain(err))
-		}
-	}
-	// Until an upgrade is finished, the cluster stores the quotas of a deleted tenant too, and a successor would inherit them.
-	now, err := lookup.One(ctx, a.GRPC, string(s.Tenant.Prefix))
-	if status.Code(err) == codes.NotFound || err == nil && !tenancy.Same(now.Tenant, s.Tenant) {
-		return fmt.Errorf("tenant %s was deleted meanwhile: check pontoon quota list for limits that are left over", s.Label)
-	}
-	return err
+	result := newLimitedTenant(resp.Tenant, quotasOf(resp))
+	result.DryRun = req.Preview
+	result.Changed = resp.Effects.GetChanged()
+	result.warnings = resp.Effects.GetWarnings()
+	return result, nil
 }
 
 // limitedTenant is the output of tenant set.

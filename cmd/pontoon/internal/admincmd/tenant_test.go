@@ -1,16 +1,10 @@
 package admincmd
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/internal/tenancy"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -66,23 +60,5 @@ func TestDescribeSettings(t *testing.T) {
 	got := fmt.Sprint(describeSettings([]string{"adopt/closed/moved.out", "quota/prefix//b/", "quota/user/b", "rule//b/"}))
 	if want := `[/b/ user b] ["/b/"] [out]`; got != want {
 		t.Errorf("got %s, want %s", got, want)
-	}
-}
-
-// withoutTenants is a cluster whose tenants have all been deleted.
-type withoutTenants struct{ pontoonpb.AdminClient }
-
-func (withoutTenants) SettingPut(_ context.Context, r *pontoonpb.SettingRecord, _ ...grpc.CallOption) (*pontoonpb.Recorded, error) {
-	if r.Tenant != nil {
-		return nil, tenancy.ErrGone
-	}
-	return &pontoonpb.Recorded{}, nil
-}
-
-func TestTenantSetAfterDeletion(t *testing.T) {
-	blue := &pontoonpb.TenantStatus{Tenant: &pontoonpb.AuthTenant{Prefix: []byte("/blue/")}}
-	err := putTenantQuotas(t.Context(), &cli.Conn{AdminClient: withoutTenants{}}, blue, []*pontoonpb.SettingRecord{{Name: "quota/user/blue"}})
-	if !errors.Is(err, tenancy.ErrGone) {
-		t.Errorf("got %v, want %v", err, tenancy.ErrGone)
 	}
 }

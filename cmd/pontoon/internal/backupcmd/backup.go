@@ -1,21 +1,18 @@
 package backupcmd
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
+	"io"
 	"os"
-	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
-	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/internal/text/textfile"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
 
@@ -71,8 +68,11 @@ func OpenArchive(arg, identityFile string) (*archive.Archive, error) {
 }
 
 func newBackupCreateCommand() *cobra.Command {
-	var o cli.ChangeOptions
-	var ask job.Request
+	var (
+		o    cli.ChangeOptions
+		view cli.ViewOptions
+		ask  pontoonpb.BackupStartRequest
+	)
 	cmd := &cobra.Command{
 		Use:   "create LOCATION",
 		Short: "Create a backup now",
@@ -90,12 +90,18 @@ encrypted for the same recipients.`,
 			if err := checkEncryption(cmd, ask.Recipients, ask.Plaintext); err != nil {
 				return err
 			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				return createBackup(ctx, cmd, a, &o, location, ask)
+			ask.Location = location
+			return o.Change(cmd, &view, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				w := &backupWait{a: a, ask: &ask}
+				if err := w.start(ctx); err != nil || o.NoWait {
+					return &w.result, err
+				}
+				return &w.result, o.Await(ctx, cmd, w.look)
 			})
 		},
 	}
-	o.ConnOptions.Register(cmd.Flags())
+	o.RegisterConnection(cmd.Flags())
+	view.RegisterOutput(cmd)
 	cli.AcceptYes(cmd)
 	cmd.Flags().BoolVar(&o.NoWait, "no-wait", false, "start the backup and exit without waiting for it to finish")
 	cmd.Flags().BoolVar(&ask.Full, "full", false, "create a full backup, so that older ones can be pruned")
@@ -129,109 +135,61 @@ func checkEncryption(cmd *cobra.Command, recipients []string, plaintext bool) er
 // unheardMax is how long the cluster may take to begin a backup while it makes no other.
 const unheardMax = 30 * time.Second
 
-func createBackup(
-	ctx context.Context, cmd *cobra.Command, a *cli.Conn, o *cli.ChangeOptions, location string, ask job.Request,
-) error {
-	all, err := getTargets(ctx, a, cli.ToChange)
-	if err != nil {
-		return err
-	}
-	ask.ID = rand.Uint64() | 1
-	w := &backupWait{a: a, location: spelling(location, job.Aliases(all, location)), ask: ask}
-	if err := w.submit(ctx, w.target(all)); err != nil {
-		return err
-	}
-	if o.NoWait {
-		fmt.Fprintln(cmd.OutOrStdout(), "Backup started; see pontoon backup list.")
-		return nil
-	}
-	if err := o.Await(ctx, cmd, w.look); err != nil {
-		return err
-	}
-	fmt.Fprintln(cmd.OutOrStdout(), resultText(&w.result))
-	if w.lost != nil {
-		fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s: %s\n", w.location, lossText(w.lost))
-	}
-	return nil
-}
-
-// backupWait follows a request for a backup.
+// backupWait starts a backup, and follows it.
 type backupWait struct {
-	a        *cli.Conn
-	location string
-	ask      job.Request
-	heard    time.Time // when the request was submitted, or a backup was last seen running
-	result   job.Result
-	lost     *job.Loss
+	a      *cli.Conn
+	ask    *pontoonpb.BackupStartRequest
+	handle *pontoonpb.BackupHandle
+	heard  time.Time // when it was started, or a backup was last seen running
+	result createdBackup
 }
 
-// target returns what the cluster knows of the request's location.
-func (w *backupWait) target(all []*job.Target) *job.Target {
-	if i := slices.IndexFunc(all, func(t *job.Target) bool { return t.Location == w.location }); i >= 0 {
-		return all[i]
+func (w *backupWait) start(ctx context.Context) error {
+	handle, err := cli.Typed(ctx, w.a.BackupStart, w.ask)
+	if err == nil {
+		w.handle, w.heard = handle, time.Now()
+		w.result = createdBackup{Location: handle.Location, Text: "Backup started; see pontoon backup list."}
 	}
-	return &job.Target{}
-}
-
-func (w *backupWait) submit(ctx context.Context, t *job.Target) error {
-	w.heard = time.Now()
-	_, err := w.a.SettingPut(ctx, job.RequestSetting(w.location, t.NextRequest(w.ask)))
 	return err
 }
 
 func (w *backupWait) look(ctx context.Context) (cli.Stage, error) {
-	s := cli.Stage{Text: "waiting for the cluster"}
-	all, err := getTargets(ctx, w.a, cli.ToShow)
+	st, err := cli.Typed(ctx, w.a.BackupStatus, w.handle)
 	if err != nil {
-		return s, err
+		return cli.Stage{}, err
 	}
-	t := w.target(all)
-	for _, other := range all {
-		if other.Status.Running {
-			w.heard = time.Now()
-		}
-	}
-	switch st := &t.Status; {
-	case st.Request == w.ask.ID && st.RequestError+st.Error != "": // earlier releases set only Error
-		return s, &cli.ExitError{Code: 1, Err: errors.New(cmp.Or(st.RequestError, st.Error))}
-	case st.Request == w.ask.ID:
-		w.result, w.lost = st.Last, t.RecentLoss(time.Now())
+	stage := cli.Stage{Text: st.Text, Share: float64(st.DonePieces) / float64(max(st.Pieces, 1))}
+	switch st.State {
+	case pontoonpb.BackupStatusResponse_FAILED:
+		return stage, &cli.ExitError{Code: 1, Err: errors.New(st.Text)}
+	case pontoonpb.BackupStatusResponse_DONE:
+		w.result = createdBackup{w.handle.Location, true, st.Revision, st.BaseRevision, st.Bytes, st.Text, st.Warnings}
 		return cli.Stage{Share: 1, Text: "done", Done: true}, nil
-	case t.Request != nil && t.Request.ID != w.ask.ID && t.Request.ID == st.Request:
-		// A location has one request at a time. Another has replaced this one, and may have had other flags.
-		return s, w.submit(ctx, t)
-	case st.Running && st.Total > 0:
-		s.Share = float64(st.Done) / float64(st.Total)
-		s.Text = fmt.Sprintf("revision %d: %d of %s, %s",
-			st.Revision, st.Done, humanize.Count(st.Total, "piece"), humanize.Bytes(uint64(st.Bytes)))
-	case time.Since(w.heard) > unheardMax:
-		return s, fmt.Errorf("no node started the backup within %v, and it remains queued: check pontoon cluster status", unheardMax)
+	case pontoonpb.BackupStatusResponse_REPLACED:
+		return stage, w.start(ctx)
+	case pontoonpb.BackupStatusResponse_RUNNING:
+		w.heard = time.Now()
 	}
-	return s, nil
-}
-
-// resultText describes a backup that was made.
-func resultText(r *job.Result) string {
-	switch {
-	case r.Unchanged:
-		return fmt.Sprintf("revision %d: no key has changed since the last backup", r.Revision)
-	case r.Base == 0:
-		return fmt.Sprintf("full backup of revision %d: %s, %s in %s",
-			r.Revision, humanize.Count(r.Ranges, "piece"), humanize.Bytes(uint64(r.Bytes)), humanize.Duration(r.Took))
+	if time.Since(w.heard) > unheardMax {
+		return stage, fmt.Errorf("no node started the backup within %v, and it remains queued: check pontoon cluster status", unheardMax)
 	}
-	return fmt.Sprintf("incremental backup from revision %d to %d: %d of %s changed, %s in %s", r.Base, r.Revision,
-		r.Changed, humanize.Count(r.Ranges, "piece"), humanize.Bytes(uint64(r.Bytes)), humanize.Duration(r.Took))
+	return stage, nil
 }
 
-// lossText describes backups that have vanished from their location.
-func lossText(l *job.Loss) string {
-	return fmt.Sprintf("earlier backups are missing: at %s, the location no longer contained the backup of revision %d "+
-		"(%s). Check that it is mounted; pontoon backup list shows what remains",
-		cli.TimeText(l.Noticed), l.Revision, cli.TimeText(l.Time))
+// createdBackup is the output of backup create.
+type createdBackup struct {
+	Location string   `json:"location"`
+	Done     bool     `json:"done"` // false with --no-wait
+	Revision int64    `json:"revision,omitempty"`
+	Base     int64    `json:"base,omitempty"` // absent for a full backup
+	Bytes    int64    `json:"bytes"`
+	Text     string   `json:"text"`
+	Doubts   []string `json:"warnings,omitempty"`
 }
 
-// getTargets returns what the cluster knows of its backups.
-func getTargets(ctx context.Context, a *cli.Conn, why cli.Purpose) ([]*job.Target, error) {
-	settings, err := a.AllSettingValues(ctx, why)
-	return job.Targets(settings), err
+func (b *createdBackup) Warnings() []string { return b.Doubts }
+
+func (b *createdBackup) Print(w io.Writer, _ bool) error {
+	_, err := fmt.Fprintln(w, b.Text)
+	return err
 }

@@ -77,16 +77,6 @@ func RegisterUnprompted(cmd *cobra.Command, dryRun *bool) {
 	cmd.Flags().BoolVar(dryRun, "dry-run", false, dryRunUsage)
 }
 
-// PutSetting stores a cluster setting. In a dry run, the cluster only checks it.
-func (a *Conn) PutSetting(ctx context.Context, set *pontoonpb.SettingRecord, dryRun bool) (err error) {
-	if dryRun {
-		_, err = a.QueryPlan(ctx, &pontoonpb.PlanQuery{SupposeSettings: []*pontoonpb.SettingRecord{set}})
-	} else {
-		_, err = a.SettingPut(ctx, set)
-	}
-	return err
-}
-
 // DryRunNotice is the last line of a dry run.
 const DryRunNotice = "Dry run: nothing was changed."
 

@@ -241,7 +241,7 @@ const unknownService = "unknown service pontoonpb."
 
 // servesAdmin tells a node that lacks a newer service from another kind of server. Every release has the Admin service.
 func (a *Conn) servesAdmin(ctx context.Context) bool {
-	_, err := a.Settings(ctx, ToShow.Request())
+	_, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
 	return err == nil || !strings.HasPrefix(Plain(err), unknownService)
 }
 

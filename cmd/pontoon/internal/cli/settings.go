@@ -1,40 +1,32 @@
 package cli
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
+	"strings"
 
-	"github.com/pontoon-kv/pontoon/placement/setting"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/peer/upgraded"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
-// Purpose says why a command reads the cluster's settings.
-type Purpose int
-
-const (
-	// ToChange needs a quorum, because writing back an edit of stale settings would undo other changes.
-	ToChange Purpose = iota
-	// ToShow also works during an outage.
-	ToShow
-)
-
-// Request returns the request that reads the settings for this purpose.
-func (p Purpose) Request() *pontoonpb.SettingsRequest {
-	return &pontoonpb.SettingsRequest{Linearizable: p == ToChange}
-}
-
-// SettingValues returns the cluster's settings by name. Without the root role, those are only the ones about placement and quotas.
-func (a *Conn) SettingValues(ctx context.Context, why Purpose) (map[string][]byte, error) {
-	resp, err := a.Settings(ctx, why.Request())
+// SettingValues returns the cluster's settings by name. They may be stale, so it also works during an outage. Without the root
+// role, they are only those about placement and quotas.
+func (a *Conn) SettingValues(ctx context.Context) (map[string][]byte, error) {
+	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
 	return valuesOf(resp), err
 }
 
 // AllSettingValues is SettingValues for a caller that must not mistake a hidden setting for an absent one.
-func (a *Conn) AllSettingValues(ctx context.Context, why Purpose) (map[string][]byte, error) {
-	resp, err := a.Settings(ctx, why.Request())
+func (a *Conn) AllSettingValues(ctx context.Context) (map[string][]byte, error) {
+	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
 	if resp.GetPartial() {
 		return nil, rpctypes.ErrGRPCPermissionDenied
 	}
@@ -49,20 +41,56 @@ func valuesOf(resp *pontoonpb.SettingsResponse) map[string][]byte {
 	return values
 }
 
-// FixedSizeRemedy is the line that follows a FixedSizeWarning.
-const FixedSizeRemedy = "  pontoon balance settings splitBytes= mergeBytes= --yes"
+// Typed makes a call that changes settings, at an endpoint whose release has it. An invalid request is a usage error.
+func Typed[R, T any](ctx context.Context, method func(context.Context, R, ...grpc.CallOption) (T, error), req R) (T, error) {
+	resp, err := upgraded.Call(ctx, method, req)
+	if status.Code(err) == codes.InvalidArgument {
+		return resp, &UsageError{errors.New(Plain(err))}
+	}
+	return resp, unanswered(err)
+}
 
-// FixedSizeWarning returns a warning if valid rebalancing settings turn off the automatic size of ranges, or else "".
-func FixedSizeWarning(balance map[string]json.RawMessage) string {
-	size := func(f *setting.Field) (bytes float64) {
-		_ = json.Unmarshal(balance[f.Name], &bytes) // fails only if the setting is absent
-		return bytes
+// Outcome is the part of a command's result that says what a typed call has done.
+type Outcome struct {
+	Effects []string `json:"effects"`
+	Applied bool     `json:"applied"` // false after a dry run, and if there was nothing to change
+	Doubts  []string `json:"warnings,omitempty"`
+}
+
+// NewOutcome returns the outcome of a call, or of its preview.
+func NewOutcome(e *pontoonpb.ChangeEffects, preview bool) Outcome {
+	return Outcome{Effects: append([]string{}, e.GetLines()...), Applied: e.GetChanged() && !preview, Doubts: e.GetWarnings()}
+}
+
+// Warnings implements Warner.
+func (o *Outcome) Warnings() []string { return o.Doubts }
+
+// PrintEffects writes the effects. It does not break a line that is a command.
+func (o *Outcome) PrintEffects(w io.Writer) {
+	for _, line := range o.Effects {
+		to := w
+		if strings.HasPrefix(line, " ") {
+			to = term.Unbroken(w)
+		}
+		fmt.Fprintln(to, term.Printable(line))
 	}
-	split := size(setting.SplitBytes)
-	if split == 0 && size(setting.MergeBytes) == 0 {
-		return ""
+}
+
+// Change runs a command that may prompt, and writes its result. If that is for a program, the preview and the prompt go to
+// standard error.
+func (o *ChangeOptions) Change(cmd *cobra.Command, view *ViewOptions, run func(context.Context, *Conn) (Answer, error)) error {
+	if err := view.CheckOutput(); err != nil {
+		return err
 	}
-	limit := setting.SplitBytes.Format(cmp.Or(split, setting.SplitBytes.Default))
-	return fmt.Sprintf("Warning: while splitBytes or mergeBytes is set, ranges are split at a fixed size of %s. "+
-		"To return to automatic sizes, run:", limit)
+	out := cmd.OutOrStdout()
+	if !view.IsTable() {
+		cmd.SetOut(cmd.ErrOrStderr())
+	}
+	return o.WithConn(cmd.Context(), func(ctx context.Context, a *Conn) error {
+		result, err := run(ctx, a)
+		if err != nil {
+			return err
+		}
+		return view.Write(out, cmd.ErrOrStderr(), result)
+	})
 }

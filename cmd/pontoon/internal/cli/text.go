@@ -11,9 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// BalanceSetting is the name under which the cluster keeps the rebalancer's settings.
-const BalanceSetting = "balance"
-
 // JobText describes what a job does.
 func (a *Conn) JobText(j *pontoonpb.JobRecord) string {
 	switch {

@@ -1,29 +1,20 @@
 package cli
 
 import (
-	"fmt"
 	"strings"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 )
 
 // DaysValue is a duration that may be given in days.
 type DaysValue struct{ To *time.Duration }
 
 func (v DaysValue) String() string {
-	switch {
-	case v.To == nil || *v.To == 0:
+	if v.To == nil {
 		return "0"
-	case *v.To%(24*time.Hour) == 0:
-		return fmt.Sprintf("%dd", *v.To/(24*time.Hour))
 	}
-	text := v.To.String()
-	if strings.HasSuffix(text, "m0s") {
-		text = strings.TrimSuffix(text, "0s")
-	}
-	if strings.HasSuffix(text, "h0m") {
-		text = strings.TrimSuffix(text, "0m")
-	}
-	return text
+	return humanize.Days(*v.To)
 }
 
 func (v DaysValue) Set(text string) (err error) {

@@ -11,7 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
@@ -76,7 +75,7 @@ func fileSettingsLines(settings map[string][]byte, o *serverOptions) []string {
 func scheduleWarnings(settings map[string][]byte) (lines []string) {
 	for _, t := range job.Stopped(settings) {
 		lines = append(lines, fmt.Sprintf("Warning: the backup schedule for %s (%s) is stopped, because that location belongs to the "+
-			"original cluster. Schedule a new one with pontoon backup schedule.", t.Location, backupcmd.ScheduleText(t.Schedule)))
+			"original cluster. Schedule a new one with pontoon backup schedule.", t.Location, t.Schedule.Summary()))
 	}
 	return lines
 }
@@ -99,11 +98,7 @@ func ruleWarnings(settings map[string][]byte, nodes int) (lines []string) {
 
 // sizeWarning returns the lines of a warning if the restored settings turn off the automatic size of ranges.
 func sizeWarning(settings map[string][]byte) []string {
-	warning := cli.FixedSizeWarning(setting.ParseBalance(settings[setting.Balance]).Valid)
-	if warning == "" {
-		return nil
-	}
-	return []string{warning, cli.FixedSizeRemedy}
+	return setting.ReadRebalancing(settings).FixedSizeWarning()
 }
 
 // balanceOf returns the value that the new cluster gets for the rebalancer's settings. It returns nil for any other

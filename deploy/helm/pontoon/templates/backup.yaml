@@ -15,8 +15,9 @@
 {{- end }}
 {{- if $args }}
 {{- $args = concat (list "backup" "schedule") (ternary (list "--name=helm") list $current) $args }}
-{{- /* The job fails until the cluster has started. Ten retries span about half an hour. */}}
+{{- /* The job fails until the cluster has started, and one of its endpoints has the new release. So it asks the last pods, which are
+upgraded first. Ten retries span about half an hour. */}}
 {{ include "pontoon.job" (dict "root" $ "name" "backup-schedule" "hook" "post-install,post-upgrade,post-rollback" "args" $args
-  "pods" (include "pontoon.pods" $ | fromJsonArray) "retries" 10 "backup" .) }}
+  "pods" (include "pontoon.pods" $ | fromJsonArray | reverse) "retries" 10 "backup" .) }}
 {{- end }}
 {{- end }}

@@ -1,7 +1,7 @@
 // What placement does, what it will do, and what it does not do, with the reasons.
 
 import { admin } from '../api'
-import { addressed, fromBase64, fromText, keyText, toBase64 } from '../bytes'
+import { addressed, fromBase64, keyText } from '../bytes'
 import { Change, type Proposal } from '../change'
 import { isReadOnly, nodeName, usePoll } from '../data'
 import { Acts, AsOf, Link, Meter, Missing, Prose, Table } from '../parts'
@@ -9,8 +9,10 @@ import { change, route } from '../route'
 import { count, duration, num, percent, plural, sentence, size, time } from '../text'
 import type {
   BalanceHistory,
+  BalanceSetResponse,
   PlanReply as Data,
   JobRecord as Job,
+  OverviewResponse,
   PlanStep,
   Rebalancing,
   SettingsResponse,
@@ -319,55 +321,20 @@ function End({ job, close, done }: { job: Job | undefined; close: () => void; do
   )
 }
 
-const balance = 'balance'
-
-const textOf = (answer: SettingsResponse, name: string) =>
-  new TextDecoder().decode(fromBase64(answer.settings?.find((s) => s.name === name)?.value))
-
-const pausedIn = /"paused"\s*:\s*(\{[^{}]*\}),?/i
-
-export function pausedOf(text: string): string[] {
-  const found = pausedIn.exec(text)
-  return found
-    ? Object.entries(JSON.parse(found[1] as string) as Record<string, boolean>).flatMap(([k, v]) => (v ? [k] : []))
-    : []
-}
-
-/**
- * Puts other paused schedulers into the settings. The rest of the text stays as it is, because numbers in it may
- * be larger than a browser's.
- */
-export function withPaused(text: string, names: string[]): string {
-  const rest =
-    text
-      .replace(pausedIn, '')
-      .replace(/,\s*\}$/, '}')
-      .trim() || '{}'
-  if (names.length === 0) return rest
-  const member = `"paused":${JSON.stringify(Object.fromEntries(names.map((n) => [n, true])))}`
-  return rest.replace(/^\{\s*/, rest === '{}' ? `{${member}` : `{${member},`)
-}
-
 function Pause({ on, close, done }: { on: boolean; close: () => void; done: () => void }) {
-  const settings = usePoll('settings', (s) => admin<SettingsResponse>('settings', {}, s))
+  const current = usePoll('balance', (s) => admin<OverviewResponse>('overview', {}, s))
   const chosen = (route.value.params.names ?? '').split(',').filter(Boolean)
-  if (!settings.data) return <Missing of={settings} />
-  const now = pausedOf(textOf(settings.data, balance))
+  if (!current.data) return <Missing of={current} />
+  const now = (current.data.paused ?? []).map((p) => p.scheduler)
   const offered = Object.keys(schedulers).filter((s) => now.includes(s) !== on)
-  const look = (): Promise<Proposal> | undefined => {
-    if (chosen.length === 0) return undefined
-    const names = on ? [...now, ...chosen] : now.filter((n) => !chosen.includes(n))
-    const lines = [`Paused schedulers after this change: ${names.join(', ') || 'none'}.`]
-    if (names.includes('repair')) lines.push('While repair is paused, lost replicas are not replaced.')
-    const run = async () => {
-      const fresh = textOf(await admin<SettingsResponse>('settings'), balance)
-      const was = pausedOf(fresh)
-      const next = on ? [...new Set([...was, ...chosen])] : was.filter((n) => !chosen.includes(n))
-      await admin('setting/put', { name: balance, value: toBase64(fromText(withPaused(fresh, next))) })
-      return `Done: ${next.length ? `${next.join(', ')} ${next.length === 1 ? 'is' : 'are'} paused` : 'no schedulers are paused'}.`
-    }
-    return Promise.resolve({ lines, run })
+  const set = (preview: boolean) => admin<BalanceSetResponse>('balance/set', { [on ? 'pause' : 'resume']: chosen, preview })
+  const run = async () => {
+    const { paused = [], effects } = await set(false)
+    const state = paused.length ? `${paused.join(', ')} ${paused.length === 1 ? 'is' : 'are'} paused` : 'no schedulers are paused'
+    return [`Done: ${state}.`, ...(effects?.warnings ?? []).map(sentence)].join(' ')
   }
+  const look = (): Promise<Proposal> | undefined =>
+    chosen.length === 0 ? undefined : set(true).then(({ effects }) => ({ lines: effects?.lines ?? [], run }))
   if (offered.length === 0) return <p>{on ? 'All schedulers are already paused.' : 'No schedulers are paused.'}</p>
   return (
     <Change
