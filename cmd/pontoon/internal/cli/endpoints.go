@@ -122,7 +122,7 @@ func (c *endpointCheck) record(endpoint string, id uint64, err error) {
 		c.verified = append(c.verified, endpoint)
 		c.restrictLocked()
 	case !commandRuns:
-		c.mismatch = status.Errorf(codes.FailedPrecondition, "pontoon: %s belongs to cluster %x, but %s to cluster %x: "+
+		c.mismatch = status.Errorf(codes.FailedPrecondition, "%s belongs to cluster %x, but %s to cluster %x: "+
 			"use the endpoints of one cluster", endpoint, id, c.cluster.Source, c.cluster.ID)
 	}
 	c.unheard = slices.DeleteFunc(c.unheard, func(e string) bool { return e == endpoint })
