@@ -62,6 +62,7 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	if q.GetAwaitNode() != 0 {
 		return s.pending(q), nil
 	}
+	states := s.nodeStates() // a change is conditional on these, so they must not be newer than the forecast
 	c := s.cluster()
 	margin := balancer.Tolerance(c)
 	out := &pontoonpb.PlanReply{Tolerance: uint32(margin.Nodes), FaultTolerance: overview.FaultTolerance(c), RangeLimit: rangeLimit(c)}
@@ -111,9 +112,9 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	}
 	out.MoreRefusals = uint32(plan.Unlisted)
 	s.describeNodes(c, out)
-	for i, n := range out.Nodes {
-		if n.Node != nil { // a change is conditional on these states, so they must be those of the forecast, and no newer
-			n.Node.State = pontoonpb.NodeState(now.Nodes[i].State)
+	for _, n := range out.Nodes {
+		if n.Node != nil {
+			n.Node.State = states[ids.NodeID(n.Node.Id)]
 		}
 	}
 	s.putInWords(q, unreplaced, out)
