@@ -117,6 +117,21 @@ func TestRevivalIsNamed(t *testing.T) {
 	})
 }
 
+func TestRevivalWithLostResponseIsNamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newStore()
+		c := plan(t, s, map[string]string{"job": "v"}, IgnoreExtra)
+		s.before = func(*pb.TxnRequest) error {
+			s.put("job", "theirs", 0)
+			s.remove("job")
+			return nil
+		}
+		s.after = func() error { return rpctypes.ErrGRPCTimeout }
+		wantApplied(t, s, c, "job")
+		wantConflicts(t, c, map[Reason]string{Revived: "job"})
+	})
+}
+
 func TestCreationNeedsHistory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := storeOf(abc)

@@ -106,7 +106,7 @@ func (w *writer) writeInChunks(ctx context.Context, batch []change, size int) er
 func (w *writer) writeGuarded(ctx context.Context, batch []change) (err error) {
 	var r retrier
 	for {
-		if batch, err = w.dropDeleted(batch); err != nil || len(batch) == 0 {
+		if batch, err = w.dropDeleted(ctx, batch); err != nil || len(batch) == 0 {
 			return err
 		}
 		resp, sendErr := w.send(ctx, guardedTxn(batch))
@@ -139,7 +139,7 @@ func (w *writer) writeGuarded(ctx context.Context, batch []change) (err error) {
 }
 
 // dropDeleted reports the keys to create that others have deleted, and returns the other changes.
-func (w *writer) dropDeleted(batch []change) ([]change, error) {
+func (w *writer) dropDeleted(ctx context.Context, batch []change) ([]change, error) {
 	rest := make([]change, 0, len(batch))
 	for _, ch := range batch {
 		if ch.creates() {
@@ -147,13 +147,29 @@ func (w *writer) dropDeleted(batch []change) ([]change, error) {
 			case err != nil:
 				return nil, err
 			case deleted != 0:
-				w.results <- outcome{conflict: ch.key, reason: Deleted}
+				if err := w.settleDeleted(ctx, ch, deleted); err != nil {
+					return nil, err
+				}
 				continue
 			}
 		}
 		rest = append(rest, ch)
 	}
 	return rest, nil
+}
+
+// settleDeleted reports a key to create that was deleted at a revision. An attempt whose response was lost may have
+// created it after that, which the tally then names as a revival.
+func (w *writer) settleDeleted(ctx context.Context, ch change, deleted int64) error {
+	switch exists, err := w.hasValue(ctx, ch); {
+	case err != nil:
+		return err
+	case exists:
+		w.results <- outcome{done: []change{ch}, revision: deleted + 1}
+	default:
+		w.results <- outcome{conflict: ch.key, reason: Deleted}
+	}
+	return nil
 }
 
 // settleModified reports the changes whose keys were modified since the comparison, and returns the others.
