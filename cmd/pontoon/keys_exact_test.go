@@ -233,7 +233,9 @@ func TestResumeRevivesNoDeletedKey(t *testing.T) {
 		h.must(h.cli.Compact(t.Context(), h.put("/other", "")))
 		h.rerun(resume, 1)
 		h.wantUnder("/jobs/", "/jobs/2=pay")
-		h.rerun(append(resume, "--force"), 0)
+		h.run(0, strings.Join(resume, " ")+" --force", "warning: the history before revision .* may be created again")
+		h.remove("/jobs/")
+		h.run(0, "keys load /jobs/ $DIR/f --yes --force -o json", `"conflicts": 0,\s+"undo"`)
 	})
 }
 

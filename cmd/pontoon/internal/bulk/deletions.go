@@ -32,6 +32,7 @@ type deletions struct {
 
 	next     int64        // where the next stream starts; only the watching goroutine uses it
 	position atomic.Int64 // keys has all deletions up to this revision
+	gapEnd   atomic.Int64 // except, with force, for some before this one
 
 	cancel context.CancelFunc
 	ended  chan struct{}
@@ -58,6 +59,14 @@ func (d *deletions) close() {
 	d.cancel()
 	<-d.ended
 	d.keys.close()
+}
+
+// UnseenBefore returns the revision before which Options.Force has let deletions go unseen, or 0 if that affects no change.
+func (c *Changes) UnseenBefore() int64 {
+	if c.Create == 0 {
+		return 0
+	}
+	return c.deletions.gapEnd.Load()
 }
 
 // of returns the revision at which a key was first deleted, or 0 if the watch has not seen that.
@@ -172,6 +181,7 @@ func (d *deletions) cancellation(resp *pb.WatchResponse) error {
 		return ErrNoHistory
 	case resp.CompactRevision != 0:
 		d.next = max(d.next, resp.CompactRevision)
+		d.gapEnd.Store(d.next)
 		code = codes.Unavailable
 	case because(rpctypes.ErrGRPCPermissionDenied):
 		return rpctypes.ErrGRPCPermissionDenied

@@ -144,7 +144,11 @@ func TestCreationNeedsHistory(t *testing.T) {
 		}
 		wantApplied(t, s, planWith(t, s, sourceOf(map[string]string{"c": "replaced"}), opt), "c")
 		opt.Force = true
-		wantApplied(t, s, planWith(t, s, sourceOf(map[string]string{"a": "v", "b": "v"}), opt), "a,c")
+		forced := planWith(t, s, sourceOf(map[string]string{"a": "v", "b": "v"}), opt)
+		wantApplied(t, s, forced, "a,c")
+		if got := forced.UnseenBefore(); got != s.compacted {
+			t.Errorf("the gap ends at %d, want %d", got, s.compacted)
+		}
 	})
 }
 

@@ -69,6 +69,7 @@ func (w *write) preview(c *bulk.Changes, tenants []bulk.TenantChanges) {
 		fmt.Fprintf(out, "Left alone: %s.\n", text)
 	}
 	w.previewOrder(out, c)
+	w.warnOfGap(c)
 	fmt.Fprint(out, bulk.TenantsText(tenants))
 }
 
@@ -97,6 +98,15 @@ func (w *write) previewOrder(out io.Writer, c *bulk.Changes) {
 			roundUp(ordered), roundUp(unordered))
 	case !w.options.Ordered && c.Create+c.Replace > 1:
 		fmt.Fprintln(out, "The keys get new revisions in no particular order, which reorders queues.")
+	}
+}
+
+// warnOfGap reports each gap in the history once. --force may have been passed for another reason.
+func (w *write) warnOfGap(c *bulk.Changes) {
+	if gapEnd := c.UnseenBefore(); gapEnd != w.reportedGap {
+		w.reportedGap = gapEnd
+		fmt.Fprintf(w.cmd.ErrOrStderr(), "warning: the history before revision %d is compacted, so with --force, keys that "+
+			"other clients deleted between revision %d and then may be created again\n", gapEnd, w.base)
 	}
 }
 
@@ -143,6 +153,7 @@ type result struct {
 	Rejected       int64      `json:"rejected"`
 	Conflicts      int64      `json:"conflicts"`
 	First          []conflict `json:"firstConflicts,omitempty"`
+	UnseenBefore   int64      `json:"deletionsUnseenBefore,omitempty"`
 	Undo           string     `json:"undo,omitempty"`
 	Resume         string     `json:"resume,omitempty"`
 
@@ -161,8 +172,9 @@ func (w *write) report(ctx context.Context, conn *cli.Conn, c *bulk.Changes, app
 		DryRun: w.DryRun, Complete: failure == nil, BaseRevision: w.base, SourceRevision: w.from.Revision,
 		Created: applied.Created, Replaced: applied.Replaced, Deleted: applied.Deleted, LeasedKeys: applied.LeasedDeleted,
 		Unchanged: c.Same, Skipped: c.Skipped, Records: c.Records, Extra: c.Extra,
-		Rejected: applied.Rejected, Conflicts: c.Conflicts.Total(),
+		Rejected: applied.Rejected, Conflicts: c.Conflicts.Total(), UnseenBefore: c.UnseenBefore(),
 	}
+	w.warnOfGap(c)
 	if w.DryRun {
 		r.Created = c.Create
 		r.Replaced = c.Replace

@@ -52,6 +52,7 @@ type write struct {
 	base           int64
 	beforeWrites   int64 // the revision just before this run's first write
 	announced      int64 // the revision of the undo command that was printed then
+	reportedGap    int64 // see warnOfGap
 }
 
 // planner finds the changes of a command, as of its base revision.
