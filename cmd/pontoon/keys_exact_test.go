@@ -168,11 +168,20 @@ func TestDumpSparesOtherTenants(t *testing.T) {
 			h.run(0, "keys dump /c1/"+from, "Dumped 1 key")
 			h.run(0, "keys dump sec --tenant c1"+from, `{"key":"secret","value":"red"`)
 		}
+		plain := h.addPlainUser()
+		plain.run(1, "keys dump /c1", `"red".*\nINCOMPLETE.*\n.*ambiguous prefix.*"/c10/"`)
+		plain.run(0, "keys dump /c1 --force", "Dumped 2 keys")
+		plain.run(0, "keys dump /c10", "Dumped 1 key")
+		plain.run(0, "keys dump /c10/sec", "Dumped 1 key")
 		h.delete("c1")
+		h.run(1, "keys dump /c1"+old, `\A[^{]*ambiguous prefix.*tenant c10`)
 		h.create("c1")
 		h.run(1, "keys dump /c1/"+old, "predates tenant c1.*--force")
 		h.run(0, "keys dump /c1/ --force"+old, "Dumped 1 key")
 		h.run(0, "keys dump /c10/"+old, "Dumped 1 key")
+		h.delete("c1")
+		h.delete("c10")
+		h.run(1, "keys dump /c1"+old, `ambiguous prefix.*"/c10/"`)
 	})
 }
 

@@ -2,6 +2,7 @@ package keyscmd
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -10,6 +11,8 @@ import (
 	"io"
 	"os"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
@@ -35,6 +38,7 @@ type dumpOptions struct {
 
 	stdout, stderr io.Writer
 	dumpID         string // identifies the keys, so that a part is not resumed with others
+	unlisted       bool   // the keys may belong to tenants that the command cannot list
 	resumed        *part
 	written        keyfile.Summary
 	records        int64 // skipped
@@ -99,6 +103,7 @@ func (o *dumpOptions) run(cmd *cobra.Command) error {
 		return err
 	}
 	o.tenant = &pontoonpb.AuthTenant{Prefix: namespace}
+	o.unlisted = true
 	o.identify(o.from.Location)
 	err = o.dump(func(span bulk.Span) bulk.Source { return o.from.Keys(cmd.Context(), span) })
 	if err != nil && cmd.Context().Err() != nil {
@@ -124,6 +129,7 @@ func (o *dumpOptions) dumpCluster(ctx context.Context, c *cli.Conn) error {
 	if o.resumed != nil {
 		revision = o.resumed.revision
 	}
+	o.unlisted = o.from.Revision != 0 // they may have been deleted since
 	o.from.Revision = revision
 	if err := o.checkTenants(ctx, c); err != nil {
 		return err
@@ -145,14 +151,48 @@ func (o *dumpOptions) checkTenants(ctx context.Context, c *cli.Conn) error {
 	}
 	tenants, err := lookup.All(ctx, c.GRPC)
 	if status.Code(err) == codes.PermissionDenied {
-		return nil // the server confines a tenant's own users, and others cannot identify tenants
+		o.unlisted = true
+		return nil
+	}
+	if err := cmp.Or(err, lookup.CheckPrefix(tenants, string(o.prefix))); err != nil {
+		return err
 	}
 	for _, t := range tenants {
 		if tenancy.Overlap(t.Prefix, o.prefix) && o.from.Revision < t.Start {
 			return predatesError(o.from.Revision, t)
 		}
+		if endsInName(o.prefix, t.Prefix) {
+			return o.neighborError("tenant " + tenancy.Label(t))
+		}
 	}
-	return cmp.Or(err, lookup.CheckPrefix(tenants, string(o.prefix)))
+	return nil
+}
+
+// checkDirectory stands in for checkTenants if those are unlisted. It rejects a key such as /c10/a for the prefix /c1.
+func (o *dumpOptions) checkDirectory(key []byte) error {
+	if !o.unlisted || o.from.Force || o.tenantFlag.Name != "" || !endsInName(o.prefix, key) {
+		return nil
+	}
+	slash := bytes.IndexByte(key[len(o.prefix):], '/')
+	if slash < 0 {
+		return nil
+	}
+	return o.neighborError("the directory " + bulk.ShortKey(key[:len(o.prefix)+slash+1]) + ", which may be another tenant's")
+}
+
+// endsInName reports whether a prefix of a key ends between two letters or digits.
+func endsInName(prefix, key []byte) bool {
+	rest, ok := bytes.CutPrefix(key, prefix)
+	last, _ := utf8.DecodeLastRune(prefix)
+	next, _ := utf8.DecodeRune(rest)
+	inName := func(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
+	return ok && inName(last) && inName(next)
+}
+
+var errAmbiguous = errors.New("ambiguous prefix")
+
+func (o *dumpOptions) neighborError(neighbor string) error {
+	return fmt.Errorf("%w %s: it ends inside the name of %s; complete the prefix, or pass --force", errAmbiguous, bulk.ShortKey(o.prefix), neighbor)
 }
 
 // identify sets dumpID. source is the cluster or the backup location.
@@ -226,7 +266,7 @@ func (o *dumpOptions) writeFile(open func(bulk.Span) bulk.Source) error {
 	}
 	err = o.writeLines(open(rest), file, o.stderr)
 	// A backup is verified only once it has been read, so its keys are not kept.
-	resumable := o.from.Location == "" && o.written.Keys > 0 && !isCompacted(err)
+	resumable := o.from.Location == "" && o.written.Keys > 0 && !isCompacted(err) && !errors.Is(err, errAmbiguous)
 	if err != nil && resumable && file.close() == nil {
 		fmt.Fprintf(o.stderr, "To resume, run the command again with %s, before that is compacted.\n", o.from.RevisionFlag())
 		return err
@@ -246,6 +286,9 @@ func (o *dumpOptions) writeLines(source bulk.Source, out, progress io.Writer) er
 		if span.Skips(kv.Key) {
 			o.records++
 			return nil
+		}
+		if err := o.checkDirectory(kv.Key); err != nil {
+			return err
 		}
 		o.written.Keys++
 		if kv.Lease != 0 {
