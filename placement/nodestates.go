@@ -3,11 +3,14 @@ package placement
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // ChangeNodeStates gives the nodes that set names their state, if all nodes still have the states that the caller has
@@ -20,19 +23,17 @@ func (c *Client) ChangeNodeStates(ctx context.Context, set *pontoonpb.SetNodeSta
 	for _, n := range seen {
 		change.Seen[n.GetNode().GetId()] = n.GetNode().GetState()
 	}
-	err := c.sendNodeStates(ctx, change, false)
-	if _, unknown := errors.AsType[*ids.AmbiguousError](err); !unknown {
-		return err
+	err := c.sendNodeStates(ctx, change)
+	if _, unknown := errors.AsType[*ids.AmbiguousError](err); unknown && c.hasStates(ctx, change) {
+		return nil
 	}
-	// If the repetition is refused, the first attempt may still have taken effect, so its outcome stays unknown.
-	if c.sendNodeStates(ctx, change, true) != nil {
-		return err
-	}
-	return nil
+	return err
 }
 
 // sendNodeStates takes one call. Only a leader of 0.9.0 needs one for each node, because it reads nothing but set_node_state.
-func (c *Client) sendNodeStates(ctx context.Context, change *pontoonpb.ChangeNodeStates, repeatable bool) error {
+func (c *Client) sendNodeStates(ctx context.Context, change *pontoonpb.ChangeNodeStates) error {
+	// A repetition could restart a decommission that another operator has canceled since the first attempt.
+	repeatable := len(change.Seen) == 0
 	for i, node := range change.Nodes {
 		one := &pontoonpb.PlacementCall_SetNodeState{SetNodeState: &pontoonpb.SetNodeState{Node: node, State: change.State}}
 		reply, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: one, ChangeNodeStates: change}, repeatable)
@@ -41,6 +42,36 @@ func (c *Client) sendNodeStates(ctx context.Context, change *pontoonpb.ChangeNod
 		}
 		if err != nil || reply.ChangedNodeStates {
 			return err
+		}
+	}
+	return c.checkLeftAlone(ctx, change)
+}
+
+// hasStates reports whether the nodes are known to have the state of a change, or to have completed their decommission.
+func (c *Client) hasStates(ctx context.Context, change *pontoonpb.ChangeNodeStates) bool {
+	nodes, err := c.CurrentNodes(ctx)
+	lacksState := func(n NodeInfo) bool {
+		completed := change.State == pontoonpb.NodeState_NODE_LEAVING && n.State == pontoonpb.NodeState_NODE_GONE
+		return slices.Contains(change.Nodes, uint64(n.ID)) && n.State != change.State && !completed
+	}
+	return err == nil && !slices.ContainsFunc(nodes, lacksState)
+}
+
+// checkLeftAlone follows a removal that a leader of 0.9.0 has made without its condition. Each request stores its change
+// before it looks for others, so at least one of two concurrent requests sees the other.
+func (c *Client) checkLeftAlone(ctx context.Context, change *pontoonpb.ChangeNodeStates) error {
+	if change.State < pontoonpb.NodeState_NODE_LEAVING || len(change.Seen) == 0 {
+		return nil
+	}
+	nodes, err := c.CurrentNodes(ctx)
+	if err != nil {
+		return errUnknown
+	}
+	for _, n := range nodes {
+		leftMeanwhile := n.State >= pontoonpb.NodeState_NODE_LEAVING && change.Seen[uint64(n.ID)] < pontoonpb.NodeState_NODE_LEAVING
+		if leftMeanwhile && !slices.Contains(change.Nodes, uint64(n.ID)) {
+			return status.Errorf(codes.Unknown, "pontoon: the removal has begun, but %s began to leave at the same time, and a placement "+
+				"leader of 0.9.0 cannot check them together: repeat the request to check that, or run pontoon node undrain", n.Name)
 		}
 	}
 	return nil
@@ -97,8 +128,12 @@ func (s stateMachine) proposeEachState(g *multiraft.Group, change *pontoonpb.Cha
 	for _, node := range change.Nodes {
 		one := &pontoonpb.PlacementCommand_SetNodeState{SetNodeState: &pontoonpb.SetNodeState{Node: node, State: change.State}}
 		index, err := g.Propose(marshalCommand(&pontoonpb.PlacementCommand{Kind: one}))
+		if err != nil && last == 0 {
+			done(catalog.Result{Err: s.notLeader()})
+			return
+		}
 		if err != nil {
-			done(catalog.Result{Err: errUnknown}) // the caller's repetition completes the change
+			done(catalog.Result{Err: errUnknown})
 			return
 		}
 		last = index

@@ -2,8 +2,9 @@ package placement
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -150,45 +151,58 @@ func TestLogSuitsPreviousRelease(t *testing.T) {
 	})
 }
 
-// scriptedLeader answers like a placement leader of 0.9.0. Each call takes the next of its errors.
+// scriptedLeader answers like a placement leader of 0.9.0. Each change takes the next of its errors.
 type scriptedLeader struct {
 	oldLeader
-	errs  []error
-	nodes []uint64
+	errs    []error
+	states  []pontoonpb.NodeState // what queries find
+	changed []uint64
 }
 
 func (l *scriptedLeader) Go(_ context.Context, _ ids.NodeID, _ transport.Method, payload []byte, done func([]byte, error)) {
 	var call pontoonpb.PlacementCall
 	err := proto.Unmarshal(payload, &call)
-	l.nodes = append(l.nodes, call.GetSetNodeState().GetNode())
+	if call.GetQuery() != nil {
+		reply := &pontoonpb.PlacementReply{}
+		for _, n := range seenAs(l.states...) {
+			reply.Nodes = append(reply.Nodes, n.Node)
+		}
+		done(proto.Marshal(reply))
+		return
+	}
+	l.changed = append(l.changed, call.GetSetNodeState().GetNode())
 	if len(l.errs) > 0 {
 		err, l.errs = l.errs[0], l.errs[1:]
 	}
 	done(nil, err)
 }
 
+// TestOutcomeOfNodeChange decommissions nodes 1 and 2.
 func TestOutcomeOfNodeChange(t *testing.T) {
-	refusal := status.Error(codes.Aborted, "the states have changed")
+	const leaving, gone = pontoonpb.NodeState_NODE_LEAVING, pontoonpb.NodeState_NODE_GONE
+	type states = []pontoonpb.NodeState
+	refusal, lost := status.Error(codes.Aborted, "the states have changed"), transport.ErrLost
 	for name, tc := range map[string]struct {
-		errs             []error
-		nodes            []uint64
-		refused, unknown bool
+		errs    []error
+		states  states
+		changed []uint64
+		want    string
 	}{
-		"a call for each node":            {nodes: []uint64{1, 2}},
-		"a refusal":                       {errs: []error{refusal}, nodes: []uint64{1}, refused: true},
-		"a lost response":                 {errs: []error{transport.ErrLost}, nodes: []uint64{1, 1, 2}},
-		"a refusal after a lost response": {errs: []error{transport.ErrLost, refusal}, nodes: []uint64{1, 1}, unknown: true},
-		"the second node is refused":      {errs: []error{nil, refusal, nil, refusal}, nodes: []uint64{1, 2, 1, 2}, unknown: true},
+		"a call for each node":            {nil, states{leaving, leaving, draining}, []uint64{1, 2}, "<nil>"},
+		"another node leaves meanwhile":   {nil, states{leaving, leaving, leaving}, []uint64{1, 2}, "at the same time"},
+		"a refusal":                       {[]error{refusal}, nil, []uint64{1}, "Aborted"},
+		"a lost response":                 {[]error{lost}, states{leaving, gone, up}, []uint64{1}, "<nil>"},
+		"a lost response, and an undrain": {[]error{lost}, states{leaving, up, up}, []uint64{1}, "outcome unknown"},
+		"the second node is refused":      {[]error{nil, refusal}, states{leaving, up, up}, []uint64{1, 2}, "outcome unknown"},
 	} {
-		leader := &scriptedLeader{errs: tc.errs}
+		leader := &scriptedLeader{errs: tc.errs, states: tc.states}
 		c, err := NewClient(ClientConfig{Node: 1, Nodes: []ids.NodeID{2}, Transport: leader, LeaseDuration: time.Minute})
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = c.ChangeNodeStates(t.Context(), &pontoonpb.SetNodeState{Node: 1, Others: []uint64{2}, State: draining}, nil)
-		_, unknown := errors.AsType[*ids.AmbiguousError](err)
-		if unknown != tc.unknown || (status.Code(err) == codes.Aborted) != tc.refused || !slices.Equal(leader.nodes, tc.nodes) {
-			t.Errorf("%s: got %v after calls for the nodes %v", name, err, leader.nodes)
+		err = c.ChangeNodeStates(t.Context(), &pontoonpb.SetNodeState{Node: 1, Others: []uint64{2}, State: leaving}, seenAs(up, up, up))
+		if !strings.Contains(fmt.Sprint(err), tc.want) || !slices.Equal(leader.changed, tc.changed) {
+			t.Errorf("%s: got %v after calls for the nodes %v, want %q after %v", name, err, leader.changed, tc.want, tc.changed)
 		}
 	}
 }
