@@ -18,7 +18,12 @@ func TestRollingUpgrade(t *testing.T) {
 		c.try(at, "backup", "create", location)
 		c.try(at, "backup", "verify", location, "--restore")
 	}
-	c.try(c.Nodes, "backup", "create", location)
+	if out, err := c.pontoonAt(c.Nodes, "backup", "create", location); err == nil || !strings.Contains(out, "binary of the node's release") {
+		t.Errorf("without an upgraded node, the new command does not name the one to use: %v\n%s", err, out)
+	}
+	if _, err := c.command(c.last, c.Nodes, "backup", "create", location); err != nil {
+		t.Error(err)
+	}
 	mixed := func(upgraded []*proc.Node) {
 		backUp(upgraded)
 		c.try(upgraded, "snapshot", "save", filepath.Join(t.TempDir(), "snapshot.db"))
