@@ -134,19 +134,23 @@ func checkTarget(location string, recipients []string, plaintext bool) (string, 
 	return cleaned, err
 }
 
-// checkBackupSetting checks a whole schedule or request, as the commands of 0.9.0 put them.
-func checkBackupSetting(name string, value []byte) error {
-	if location, ok := strings.CutPrefix(name, setting.SchedulePrefix); ok && len(value) > 0 {
-		var s job.Schedule
-		undecodable := setting.Decode(name, value, &s)
-		_, err := checkTarget(location, s.Recipients, s.Plaintext)
-		return cmp.Or(undecodable, s.Check(), err)
-	}
+// judgeBackupSetting judges a whole request or schedule, as the commands of 0.9.0 put them.
+func (s *Service) judgeBackupSetting(ctx context.Context, d *draft, name string, value []byte) error {
 	if location, ok := strings.CutPrefix(name, setting.BackupRequestPrefix); ok && len(value) > 0 {
 		var r job.Request
 		undecodable := setting.Decode(name, value, &r)
 		_, err := checkTarget(location, r.Recipients, r.Plaintext)
-		return cmp.Or(undecodable, err)
+		return setting.Invalid(cmp.Or(undecodable, err))
 	}
-	return nil
+	location, ok := strings.CutPrefix(name, setting.SchedulePrefix)
+	if !ok || len(value) == 0 {
+		return nil
+	}
+	var schedule job.Schedule
+	undecodable := setting.Decode(name, value, &schedule)
+	_, err := checkTarget(location, schedule.Recipients, schedule.Plaintext)
+	if err := cmp.Or(undecodable, schedule.Check(), err); err != nil {
+		return setting.Invalid(err)
+	}
+	return s.vetSchedule(ctx, d, location, &schedule)
 }

@@ -1,8 +1,8 @@
 package records
 
 import (
-	"cmp"
 	"context"
+	"maps"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/placement"
@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/placement/setting"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 )
@@ -39,14 +40,16 @@ func (s *Service) judgePlacement(ctx context.Context, d *draft, by setting.Calle
 		return nil
 	}
 	before, after := plannerSettings(d.before), plannerSettings(d.after)
-	if what := losesRedundancy(before, after); what != "" && !by.Root {
-		return refuse(codes.PermissionDenied,
-			"permission denied: lowering the replication factor of %s below %d requires the root role", what, safeReplicas)
-	}
 	sameLayout := before.Replicas == after.Replicas && before.PlacementReplicas == after.PlacementReplicas &&
 		before.FollowMembers == after.FollowMembers && slices.Equal(before.SpreadBy, after.SpreadBy)
+	changesRules := rule.IsChange(d.puts[0].Name)
+	if !by.Root && (changesRules || !sameLayout) {
+		if err := s.mustKeepRedundancy(ctx, before, after); err != nil {
+			return err
+		}
+	}
 	needsForecast := preview || !force // it is expensive, and a new leader needs seconds before it can make one
-	if rule.IsChange(d.puts[0].Name) {
+	if changesRules {
 		if !needsForecast {
 			return nil
 		}
@@ -60,30 +63,34 @@ func (s *Service) judgePlacement(ctx context.Context, d *draft, by setting.Calle
 	return notePauses(d, setting.PausedBy{User: by.User, Unix: s.Now().Unix()})
 }
 
-// losesRedundancy names something whose replication factor a change lowers below safeReplicas, or returns "". Removing a
-// rule can do that too, because its keys then get the factor of a shorter prefix.
-func losesRedundancy(before, after balancer.Settings) string {
-	lowers := func(from, to int) bool {
-		return cmp.Or(to, safeReplicas) < min(cmp.Or(from, safeReplicas), safeReplicas)
+// mustKeepRedundancy refuses a change that lowers a replication factor below safeReplicas, with the present nodes or with any
+// number of them. A higher setting can do that too, because too few nodes for it get an odd number of replicas. So can the
+// removal of a rule, whose keys then get the factor of a shorter prefix.
+func (s *Service) mustKeepRedundancy(ctx context.Context, before, after balancer.Settings) error {
+	p, err := s.Placement.Plan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return err
 	}
-	factor := func(set balancer.Settings, prefix string) int {
-		if r := ruleOf(set.Rules, prefix); r != nil && r.Replicas > 0 {
-			return r.Replicas
-		}
-		return set.Replicas
+	spanAt := func(prefix string) *ids.Descriptor {
+		return &ids.Descriptor{Span: ids.UserSpan([]byte(prefix), []byte(prefix+"\x00"))}
 	}
-	if lowers(before.Replicas, after.Replicas) {
-		return "the cluster"
-	}
-	if lowers(before.PlacementReplicas, after.PlacementReplicas) {
-		return "the placement group"
-	}
+	affected := map[string]*ids.Descriptor{"the cluster": {Span: ids.SystemSpan}, "the placement group": {ID: ids.PlacementRange}}
 	for _, r := range slices.Concat(before.Rules.All(), after.Rules.All()) {
-		if lowers(factor(before, r.Prefix), factor(after, r.Prefix)) {
-			return r.String()
+		affected[r.String()] = spanAt(r.Prefix)
+	}
+	// These are enough for any factor, and do not count as members.
+	plenty := slices.Repeat([]balancer.Node{{Labels: map[string]string{ids.JoinedLabel: "true"}}}, rule.ReplicasMax)
+	for _, nodes := range [][]balancer.Node{plenty, plannerNodes(p.Nodes)} {
+		from := (&balancer.Cluster{Nodes: nodes, Settings: before}).Factors()
+		to := (&balancer.Cluster{Nodes: nodes, Settings: after}).Factors()
+		for _, what := range slices.Sorted(maps.Keys(affected)) {
+			if d := affected[what]; to.Of(d) < min(from.Of(d), safeReplicas) {
+				return refuse(codes.PermissionDenied, "permission denied: lowering the replication factor of %s from %d to %d "+
+					"requires the root role", what, from.Of(d), to.Of(d))
+			}
 		}
 	}
-	return ""
+	return nil
 }
 
 // mustFit refuses a change whose forecast has a shortfall of disk space. With force, it only warns: forecasts are estimates,
@@ -143,17 +150,20 @@ func (s *Service) forecastSettings(ctx context.Context, d *draft, before, after 
 	return nil
 }
 
-// defaultFactor returns the number of replicas that some nodes give the keys without a rule.
-func defaultFactor(nodes []*pontoonpb.NodeStanding, set balancer.Settings) int {
-	c := balancer.Cluster{Settings: set}
-	c.Settings.Rules = nil
-	for _, m := range nodes {
+func plannerNodes(standings []*pontoonpb.NodeStanding) (nodes []balancer.Node) {
+	for _, m := range standings {
 		r := m.GetNode()
-		c.Nodes = append(c.Nodes, balancer.Node{
+		nodes = append(nodes, balancer.Node{
 			Labels: r.GetLabels(), State: balancer.NodeState(r.GetState()), Expected: r.GetDiskId() == 0 && m.GetReplicas() == 0,
 		})
 	}
-	voters, _ := c.Voters()
+	return nodes
+}
+
+// defaultFactor returns the number of replicas that some nodes give the keys without a rule.
+func defaultFactor(nodes []*pontoonpb.NodeStanding, set balancer.Settings) int {
+	set.Rules = nil
+	voters, _ := (&balancer.Cluster{Nodes: plannerNodes(nodes), Settings: set}).Voters()
 	return voters
 }
 

@@ -4,7 +4,7 @@
 // A call names only what it changes. Any node serves it, in one loop (Service.change):
 //
 //	read, linearizably ──► judge: merge, check, describe ──► commit, if what was read is unchanged
-//	  ▲                                                        │ it has changed, or the outcome is unknown
+//	  ▲                                                        │ it has changed
 //	  └────────────────────────────────────────────────────────┘
 //
 // A preview stops after the judgment, so it shows what the change would do, and fails where that would.
@@ -16,9 +16,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/rule"
@@ -93,50 +95,42 @@ func (d *draft) isIn(settings map[string][]byte) bool {
 const uncheckedWarning = "the placement leader runs " + catalog.PreviousRelease +
 	", which does not detect concurrent changes: if anybody else has just changed these settings, check both changes"
 
-// change judges a change and commits it, until that succeeds or ctx ends. The effects are those of the last call of judge.
-func (s *Service) change(ctx context.Context, in scope, preview bool, judge func(*draft) error) (_ *pontoonpb.ChangeEffects, err error) {
-	var (
-		last      *draft
-		uncertain bool // an attempt may have been committed, so no error may claim that nothing has changed
-	)
-	defer func() {
-		if err != nil && uncertain {
-			err = &ids.AmbiguousError{Range: ids.PlacementRange, Reason: status.Convert(err).Message()}
-		}
-	}()
+// change judges a change and commits it, until its condition holds or ctx ends. The effects are those of the last call of judge.
+func (s *Service) change(ctx context.Context, in scope, preview bool, judge func(*draft) error) (*pontoonpb.ChangeEffects, error) {
+	read := s.Placement.SettingsUnder(in.read...)
 	for {
-		stored, err := s.Placement.SettingsUnder(in.read...)(ctx)
+		stored, err := read(ctx)
 		if err != nil {
 			return nil, err
 		}
-		if uncertain && last.isIn(stored) {
-			return last.effects, nil
-		}
-		last = &draft{before: stored, after: maps.Clone(stored), effects: &pontoonpb.ChangeEffects{}}
-		if err := judge(last); err != nil {
+		d := &draft{before: stored, after: maps.Clone(stored), effects: &pontoonpb.ChangeEffects{}}
+		if err := judge(d); err != nil {
 			return nil, err
 		}
-		last.effects.Changed = len(last.puts) > 0
-		if preview || !last.effects.Changed {
-			return last.effects, nil
+		d.effects.Changed = len(d.puts) > 0
+		if preview || !d.effects.Changed {
+			return d.effects, nil
 		}
-		checked, err := s.Placement.PutSettingsIf(ctx, in.unchanged, stored, last.puts)
-		if _, unknown := errors.AsType[*ids.AmbiguousError](err); unknown {
-			uncertain = true
-			continue
-		}
+		checked, err := s.Placement.PutSettingsIf(ctx, in.unchanged, stored, d.puts)
 		if errors.Is(err, placement.ErrSettingsChanged) {
 			continue
 		}
-		if !checked {
-			last.warn(uncheckedWarning)
+		if _, unknown := errors.AsType[*ids.AmbiguousError](err); unknown {
+			// Committing again could undo a change that has followed this one, even if the settings are as they were read.
+			if now, failed := read(ctx); failed == nil && d.isIn(now) {
+				return d.effects, nil
+			}
 		}
-		return last.effects, err
+		if !checked {
+			d.warn(uncheckedWarning)
+		}
+		return d.effects, err
 	}
 }
 
 // SettingPut replaces a whole value. It refuses what the typed calls refuse.
 func (s *Service) SettingPut(ctx context.Context, by setting.Caller, r *pontoonpb.SettingRecord) error {
+	in, judge := placementScope, func(*draft) error { return nil }
 	switch record := setting.RecordOf(r.Name); {
 	case r.Name == gate.ReleaseSetting:
 		release, err := gate.ParseRelease(r.Value)
@@ -147,18 +141,22 @@ func (s *Service) SettingPut(ctx context.Context, by setting.Caller, r *pontoonp
 	case record.Change == setting.Nobody && len(r.Value) > 0:
 		return invalid("invalid setting %q: the cluster records %s there; choose another name", r.Name, record.Holds)
 	case r.Name == setting.Balance, r.Name == setting.Replication, rule.IsChange(r.Name):
-		_, err := s.change(ctx, placementScope, false, func(d *draft) error {
-			if err := d.put(r.Name, r.Value); err != nil {
-				return err
-			}
-			return s.judgePlacement(ctx, d, by, r.Force, false)
-		})
-		return err
+		judge = func(d *draft) error { return s.judgePlacement(ctx, d, by, r.Force, false) }
+	case quota.IsSetting(r.Name):
+		in = scope{read: []string{r.Name}, unchanged: []string{r.Name}}
+	case strings.HasPrefix(r.Name, backupSettings):
+		in = scheduleScope
+		judge = func(d *draft) error { return s.judgeBackupSetting(ctx, d, r.Name, r.Value) }
+	default:
+		return s.Store(ctx, r.Name, r.Value)
 	}
-	if err := checkBackupSetting(r.Name, r.Value); err != nil {
-		return setting.Invalid(err)
-	}
-	return s.Store(ctx, r.Name, r.Value)
+	_, err := s.change(ctx, in, false, func(d *draft) error {
+		if err := d.put(r.Name, r.Value); err != nil {
+			return err
+		}
+		return judge(d)
+	})
+	return err
 }
 
 // AdoptionRelease implements the admin call.

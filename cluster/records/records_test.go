@@ -31,6 +31,7 @@ var root, operator = setting.Caller{User: "root", Root: true}, setting.Caller{Us
 type leader struct {
 	settings  map[string][]byte
 	shortfall string
+	nodes     []*pontoonpb.NodeStanding
 	old       bool // it ignores conditions
 	// before and after run once, around the next commit. An error of after replaces the response.
 	before func()
@@ -69,7 +70,7 @@ func (l *leader) PutSettingsIf(_ context.Context, prefixes []string, read map[st
 }
 
 func (l *leader) Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
-	return &pontoonpb.PlanReply{Shortfall: l.shortfall, Rules: &pontoonpb.RuleReport{Shortfall: l.shortfall}}, nil
+	return &pontoonpb.PlanReply{Nodes: l.nodes, Shortfall: l.shortfall, Rules: &pontoonpb.RuleReport{Shortfall: l.shortfall}}, nil
 }
 
 func errorOf[T any](_ T, err error) error { return err }
@@ -136,14 +137,46 @@ func TestLostResponse(t *testing.T) {
 		t.Errorf("a removal that was committed: %v, %v", resp, err)
 	}
 
-	// The rule was in force for a while, so a refusal would be a lie.
+	// Another operator removes the rule before this call has learned that it was set.
 	l.after = func() error {
 		delete(l.settings, "rule/a")
-		l.shortfall = "not enough disk space"
 		return lost
 	}
-	if _, unknown := errors.AsType[*ids.AmbiguousError](errorOf(s.RuleSet(ctx, root, set))); !unknown {
-		t.Error("a refusal after a lost response is not reported as an unknown outcome")
+	_, err = s.RuleSet(ctx, root, set)
+	if _, unknown := errors.AsType[*ids.AmbiguousError](err); !unknown || len(l.settings["rule/a"]) > 0 {
+		t.Errorf("got %v and the rule %s, want an unknown outcome and no rule", err, l.settings["rule/a"])
+	}
+	for name, value := range map[string]string{"quota/user/u": `{"reads":1}`, "backup/schedule//b": hourly + "}"} {
+		l.after = func() error { return lost }
+		expect(t, name, s.SettingPut(ctx, root, &pontoonpb.SettingRecord{Name: name, Value: []byte(value)}), codes.OK)
+	}
+}
+
+const hourly = `{"every":3600000000000,"full":3600000000000`
+
+func TestWholeScheduleIsVetted(t *testing.T) {
+	s, l := newService()
+	put := func(value string) error {
+		return s.SettingPut(t.Context(), root, &pontoonpb.SettingRecord{Name: "backup/schedule//b", Value: []byte(value)})
+	}
+	l.settings["backup/status//b"] = []byte(`{"last":{"encrypted":true}}`)
+	expect(t, "encryption ends by omission", put(hourly+"}"), codes.InvalidArgument)
+	expect(t, "encryption is turned off", put(hourly+`,"plaintext":true}`), codes.OK)
+	s.CheckOwner = func(context.Context, string, map[string][]byte) error { return &archive.NotOursError{} }
+	expect(t, "another cluster's location", put(hourly+`,"name":"n"}`), codes.FailedPrecondition)
+	expect(t, "a removal", put(""), codes.OK)
+}
+
+// TestTwoNodesKeepTwoReplicas: a factor of three gives two nodes one replica.
+func TestTwoNodesKeepTwoReplicas(t *testing.T) {
+	for nodes, want := range map[int]codes.Code{2: codes.PermissionDenied, 3: codes.OK} {
+		for name, values := range map[string][2]string{"balance": {`{"replicas":2}`, `{"replicas":3}`}, "replication": {"members", ""}} {
+			s, l := newService()
+			l.nodes = slices.Repeat([]*pontoonpb.NodeStanding{{Replicas: 1}}, nodes)
+			l.settings[name] = []byte(values[0])
+			err := s.SettingPut(t.Context(), operator, &pontoonpb.SettingRecord{Name: name, Value: []byte(values[1]), Force: true})
+			expect(t, fmt.Sprint(name, " with nodes: ", nodes), err, want)
+		}
 	}
 }
 

@@ -66,7 +66,7 @@ func (s *Service) setSchedule(ctx context.Context, c *scheduleChange, location s
 	}
 	schedule.Since = s.Now().UTC()
 	location = spelling(location, aliases)
-	if err := s.vetLocation(ctx, c.draft, location, aliases); err != nil {
+	if err := s.vetSchedule(ctx, c.draft, location, schedule); err != nil {
 		return err
 	}
 	put := job.ScheduleSetting(location, schedule)
@@ -88,13 +88,10 @@ func (s *Service) setSchedule(ctx context.Context, c *scheduleChange, location s
 // edited returns a location's schedule with the request applied.
 func (c *scheduleChange) edited(aliases []*job.Target) (*job.Schedule, error) {
 	r, s := c.req, job.DefaultSchedule
-	namesEncryption := len(r.Recipients) > 0 || r.Plaintext
 	if len(aliases) > 0 && aliases[0].Schedule != nil {
 		s = *aliases[0].Schedule
-	} else if err := c.checkStaysEncrypted(aliases); err != nil && !namesEncryption {
-		return nil, err
 	}
-	if namesEncryption {
+	if len(r.Recipients) > 0 || r.Plaintext {
 		s.Recipients, s.Plaintext = r.Recipients, r.Plaintext
 	}
 	s.Name = cmp.Or(r.Name, s.Name)
@@ -112,11 +109,14 @@ func (c *scheduleChange) edited(aliases []*job.Target) (*job.Schedule, error) {
 
 // checkStaysEncrypted keeps a new schedule from writing unencrypted backups by omission, after encrypted ones to its location
 // or by the original of a restored cluster.
-func (c *scheduleChange) checkStaysEncrypted(aliases []*job.Target) error {
+func checkStaysEncrypted(s *job.Schedule, aliases, stopped []*job.Target) error {
+	if len(s.Recipients) > 0 || s.Plaintext || len(job.Scheduled(aliases)) > 0 {
+		return nil
+	}
 	if len(aliases) > 0 && aliases[0].Status.Last.Encrypted {
 		return errors.New("the last backup to this location is encrypted: pass --recipient, or --no-encryption to turn encryption off")
 	}
-	for _, t := range c.stopped {
+	for _, t := range stopped {
 		if recipients := t.Schedule.Recipients; len(recipients) > 0 {
 			return fmt.Errorf("the stopped schedule for %s is encrypted: pass --recipient %s, "+
 				"or --no-encryption to turn encryption off", t.Location, strings.Join(recipients, " --recipient "))
@@ -128,8 +128,13 @@ func (c *scheduleChange) checkStaysEncrypted(aliases []*job.Target) error {
 // ownerTimeout limits the check of a location, so that the call has time left to commit.
 const ownerTimeout = 3 * time.Second
 
-// vetLocation rejects a location that belongs to another cluster, and warns if it cannot tell.
-func (s *Service) vetLocation(ctx context.Context, d *draft, location string, aliases []*job.Target) error {
+// vetSchedule rejects a schedule that would end encryption by omission, or whose location belongs to another cluster. It warns
+// if it cannot tell the owner.
+func (s *Service) vetSchedule(ctx context.Context, d *draft, location string, schedule *job.Schedule) error {
+	aliases := job.Aliases(job.Targets(d.before), location)
+	if err := checkStaysEncrypted(schedule, aliases, job.Stopped(d.before)); err != nil {
+		return setting.Invalid(err)
+	}
 	if len(aliases) > 0 {
 		t := aliases[0]
 		d.effects.Warnings = append(d.effects.Warnings, s.lossWarnings(t)...)
