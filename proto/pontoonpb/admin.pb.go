@@ -544,6 +544,8 @@ type AuditRequest struct {
 	SinceNs       int64                  `protobuf:"varint,5,opt,name=since_ns,json=sinceNs,proto3" json:"since_ns,omitempty"` // Unix time
 	UntilNs       int64                  `protobuf:"varint,6,opt,name=until_ns,json=untilNs,proto3" json:"until_ns,omitempty"`
 	Limit         int64                  `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"` // the newest ones, if there are more; 0: 1000
+	Op            string                 `protobuf:"bytes,8,opt,name=op,proto3" json:"op,omitempty"`        // of calls that do this to one of the keys, whatever their method: put, delete, get, compare, watch or list
+	Lease         int64                  `protobuf:"varint,9,opt,name=lease,proto3" json:"lease,omitempty"` // of calls that name this lease, or attach a key to it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -623,6 +625,20 @@ func (x *AuditRequest) GetUntilNs() int64 {
 func (x *AuditRequest) GetLimit() int64 {
 	if x != nil {
 		return x.Limit
+	}
+	return 0
+}
+
+func (x *AuditRequest) GetOp() string {
+	if x != nil {
+		return x.Op
+	}
+	return ""
+}
+
+func (x *AuditRequest) GetLease() int64 {
+	if x != nil {
+		return x.Lease
 	}
 	return 0
 }
@@ -3054,7 +3070,7 @@ const file_admin_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06unsent\x18\x02 \x01(\x03R\x06unsent\x12\x1d\n" +
 	"\n" +
-	"stalled_ms\x18\x03 \x01(\x03R\tstalledMs\"\xb5\x01\n" +
+	"stalled_ms\x18\x03 \x01(\x03R\tstalledMs\"\xdb\x01\n" +
 	"\fAuditRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x12\n" +
@@ -3062,7 +3078,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x06method\x18\x04 \x01(\tR\x06method\x12\x19\n" +
 	"\bsince_ns\x18\x05 \x01(\x03R\asinceNs\x12\x19\n" +
 	"\buntil_ns\x18\x06 \x01(\x03R\auntilNs\x12\x14\n" +
-	"\x05limit\x18\a \x01(\x03R\x05limit\"g\n" +
+	"\x05limit\x18\a \x01(\x03R\x05limit\x12\x0e\n" +
+	"\x02op\x18\b \x01(\tR\x02op\x12\x14\n" +
+	"\x05lease\x18\t \x01(\x03R\x05lease\"g\n" +
 	"\rAuditResponse\x12\x14\n" +
 	"\x05lines\x18\x01 \x03(\fR\x05lines\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x16\n" +

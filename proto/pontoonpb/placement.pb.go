@@ -4399,6 +4399,7 @@ type PlanQuery struct {
 	RangeId            uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`                                       // explain this range
 	Node               uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                                                            // or this node; neither: the whole plan
 	Suppose            *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                                                       // as if this had been said
+	RequestedTransfer  *PlanStep              `protobuf:"bytes,92,opt,name=requested_transfer,json=requestedTransfer,proto3" json:"requested_transfer,omitempty"`         // between nodes: an operator has asked the leader of range_id to hand over to node
 	SupposeJob         *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"`                              // only check this job: the reply is an error, or has says
 	Quotas             bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                                                        // only the quotas, without a plan
 	TenantUsage        bool                   `protobuf:"varint,140,opt,name=tenant_usage,json=tenantUsage,proto3" json:"tenant_usage,omitempty"`                         // with quotas: also the usage of the tenants whose prefix has none, without limits
@@ -4461,6 +4462,13 @@ func (x *PlanQuery) GetNode() uint64 {
 func (x *PlanQuery) GetSuppose() *SetNodeState {
 	if x != nil {
 		return x.Suppose
+	}
+	return nil
+}
+
+func (x *PlanQuery) GetRequestedTransfer() *PlanStep {
+	if x != nil {
+		return x.RequestedTransfer
 	}
 	return nil
 }
@@ -5344,7 +5352,7 @@ func (x *StepTotals) GetBytes() uint64 {
 type PastChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TimeUnixMs    int64                  `protobuf:"varint,1,opt,name=time_unix_ms,json=timeUnixMs,proto3" json:"time_unix_ms,omitempty"`
-	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"` // "copy" (not a voter yet), "move", "add", "cancel", "remove", "split" or "merge"
+	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"` // "copy" (not a voter yet), "move", "add", "cancel", "remove", "split", "merge" or an operator's "transfer"
 	RangeId       uint64                 `protobuf:"varint,3,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	Others        []uint64               `protobuf:"varint,4,rep,packed,name=others,proto3" json:"others,omitempty"` // the ranges that a split created, or the one that a merge absorbed
 	From          uint64                 `protobuf:"varint,5,opt,name=from,proto3" json:"from,omitempty"`            // node
@@ -5997,6 +6005,9 @@ type NodeStanding struct {
 	Writes        float64                `protobuf:"fixed64,9,opt,name=writes,proto3" json:"writes,omitempty"`
 	Reads         float64                `protobuf:"fixed64,10,opt,name=reads,proto3" json:"reads,omitempty"`
 	Version       string                 `protobuf:"bytes,11,opt,name=version,proto3" json:"version,omitempty"`                                       // of its program; empty: it has not reported, or is older than this field
+	UsedCpus      float64                `protobuf:"fixed64,20,opt,name=used_cpus,json=usedCpus,proto3" json:"used_cpus,omitempty"`                   // CPU seconds per second
+	ResponseUs    int64                  `protobuf:"varint,21,opt,name=response_us,json=responseUs,proto3" json:"response_us,omitempty"`              // how long it takes to respond, as most other nodes measure it; 0: unknown
+	Slow          string                 `protobuf:"bytes,22,opt,name=slow,proto3" json:"slow,omitempty"`                                             // why it counts as slow; empty: it does not
 	FailedRanges  []uint64               `protobuf:"varint,12,rep,packed,name=failed_ranges,json=failedRanges,proto3" json:"failed_ranges,omitempty"` // in a PlanReply: ranges whose replica on this node is stopped or missing
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6105,6 +6116,27 @@ func (x *NodeStanding) GetReads() float64 {
 func (x *NodeStanding) GetVersion() string {
 	if x != nil {
 		return x.Version
+	}
+	return ""
+}
+
+func (x *NodeStanding) GetUsedCpus() float64 {
+	if x != nil {
+		return x.UsedCpus
+	}
+	return 0
+}
+
+func (x *NodeStanding) GetResponseUs() int64 {
+	if x != nil {
+		return x.ResponseUs
+	}
+	return 0
+}
+
+func (x *NodeStanding) GetSlow() string {
+	if x != nil {
+		return x.Slow
 	}
 	return ""
 }
@@ -7227,11 +7259,12 @@ const file_placement_proto_rawDesc = "" +
 	"\x05below\x18\x02 \x01(\x02R\x05below\":\n" +
 	"\bDivision\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
-	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\x92\x04\n" +
+	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\xd6\x04\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +
-	"\asuppose\x18\x03 \x01(\v2\x17.pontoonpb.SetNodeStateR\asuppose\x125\n" +
+	"\asuppose\x18\x03 \x01(\v2\x17.pontoonpb.SetNodeStateR\asuppose\x12B\n" +
+	"\x12requested_transfer\x18\\ \x01(\v2\x13.pontoonpb.PlanStepR\x11requestedTransfer\x125\n" +
 	"\vsuppose_job\x18P \x01(\v2\x14.pontoonpb.JobRecordR\n" +
 	"supposeJob\x12\x16\n" +
 	"\x06quotas\x18\x04 \x01(\bR\x06quotas\x12\"\n" +
@@ -7392,7 +7425,7 @@ const file_placement_proto_rawDesc = "" +
 	" \x01(\x04R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\v \x01(\x04R\n" +
 	"totalBytes\x12\x12\n" +
-	"\x04text\x18\f \x01(\tR\x04text\"\xe9\x02\n" +
+	"\x04text\x18\f \x01(\tR\x04text\"\xbb\x03\n" +
 	"\fNodeStanding\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.pontoonpb.NodeRecordR\x04node\x12\x12\n" +
 	"\x04live\x18\x02 \x01(\bR\x04live\x12\x1b\n" +
@@ -7406,7 +7439,11 @@ const file_placement_proto_rawDesc = "" +
 	"\x06writes\x18\t \x01(\x01R\x06writes\x12\x14\n" +
 	"\x05reads\x18\n" +
 	" \x01(\x01R\x05reads\x12\x18\n" +
-	"\aversion\x18\v \x01(\tR\aversion\x12#\n" +
+	"\aversion\x18\v \x01(\tR\aversion\x12\x1b\n" +
+	"\tused_cpus\x18\x14 \x01(\x01R\busedCpus\x12\x1f\n" +
+	"\vresponse_us\x18\x15 \x01(\x03R\n" +
+	"responseUs\x12\x12\n" +
+	"\x04slow\x18\x16 \x01(\tR\x04slow\x12#\n" +
 	"\rfailed_ranges\x18\f \x03(\x04R\ffailedRanges\"\xbc\x04\n" +
 	"\tBookQuery\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\bR\x05nodes\x12\x16\n" +
@@ -7676,55 +7713,56 @@ var file_placement_proto_depIdxs = []int32{
 	44,  // 67: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
 	43,  // 68: pontoonpb.RangeReport.cuts:type_name -> pontoonpb.Cut
 	11,  // 69: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	14,  // 70: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	46,  // 71: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	20,  // 72: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	20,  // 73: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	48,  // 74: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	56,  // 75: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
-	47,  // 76: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	60,  // 77: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	60,  // 78: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	14,  // 79: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	61,  // 80: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	60,  // 81: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	41,  // 82: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	60,  // 83: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	55,  // 84: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
-	56,  // 85: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	56,  // 86: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	59,  // 87: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	13,  // 88: pontoonpb.PlanReply.verdict:type_name -> pontoonpb.NodeVerdict
-	51,  // 89: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
-	50,  // 90: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
-	52,  // 91: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
-	54,  // 92: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
-	53,  // 93: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
-	53,  // 94: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
-	58,  // 95: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	57,  // 96: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	56,  // 97: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	10,  // 98: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	78,  // 99: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	10,  // 100: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	71,  // 101: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	20,  // 102: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	49,  // 103: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	14,  // 104: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	79,  // 105: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	80,  // 106: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	81,  // 107: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	41,  // 108: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	63,  // 109: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	70,  // 110: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	82,  // 111: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
-	8,   // 112: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
-	0,   // 113: pontoonpb.ChangeNodeStates.SeenEntry.value:type_name -> pontoonpb.NodeState
-	114, // [114:114] is the sub-list for method output_type
-	114, // [114:114] is the sub-list for method input_type
-	114, // [114:114] is the sub-list for extension type_name
-	114, // [114:114] is the sub-list for extension extendee
-	0,   // [0:114] is the sub-list for field type_name
+	60,  // 70: pontoonpb.PlanQuery.requested_transfer:type_name -> pontoonpb.PlanStep
+	14,  // 71: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	46,  // 72: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	20,  // 73: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	20,  // 74: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	48,  // 75: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	56,  // 76: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	47,  // 77: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	60,  // 78: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	60,  // 79: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	14,  // 80: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	61,  // 81: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	60,  // 82: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	41,  // 83: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	60,  // 84: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	55,  // 85: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	56,  // 86: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	56,  // 87: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	59,  // 88: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	13,  // 89: pontoonpb.PlanReply.verdict:type_name -> pontoonpb.NodeVerdict
+	51,  // 90: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
+	50,  // 91: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
+	52,  // 92: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
+	54,  // 93: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
+	53,  // 94: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
+	53,  // 95: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
+	58,  // 96: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	57,  // 97: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	56,  // 98: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	10,  // 99: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	78,  // 100: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	10,  // 101: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	71,  // 102: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	20,  // 103: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	49,  // 104: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	14,  // 105: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	79,  // 106: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	80,  // 107: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	81,  // 108: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	41,  // 109: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	63,  // 110: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	70,  // 111: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	82,  // 112: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
+	8,   // 113: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
+	0,   // 114: pontoonpb.ChangeNodeStates.SeenEntry.value:type_name -> pontoonpb.NodeState
+	115, // [115:115] is the sub-list for method output_type
+	115, // [115:115] is the sub-list for method input_type
+	115, // [115:115] is the sub-list for extension type_name
+	115, // [115:115] is the sub-list for extension extendee
+	0,   // [0:115] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
