@@ -19,6 +19,8 @@ import (
 type leaseServer struct {
 	pb.UnimplementedLeaseServer
 	svc *Services
+	// seesAll is set for a service that has its own permission, and sees the leases of all namespaces whoever calls it.
+	seesAll bool
 }
 
 // begin admits a request for a lease, whose ID may be 0. Unless it returns an error, the caller must defer end.
@@ -33,7 +35,7 @@ func (s *leaseServer) begin(
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	if filter != nil {
+	if filter != nil && !s.seesAll {
 		ctx = leaseowner.WithFilter(ctx, filter)
 	}
 	cost := int64(1)

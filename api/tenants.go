@@ -16,8 +16,9 @@ import (
 )
 
 func (svc *Services) newTenants(node *tenancy.Node) *tenants.Service {
+	leases := &leaseOwnerServer{leases: leaseServer{svc: svc, seesAll: true}}
 	return tenants.New(tenants.Deps{
-		Node: *node, Timeout: svc.timeout, KV: svc.KV(), Cluster: svc.Cluster(), Leases: &leaseOwnerServer{leases: leaseServer{svc: svc}},
+		Node: *node, Timeout: svc.timeout, KV: svc.KV(), Cluster: svc.Cluster(), Leases: leases,
 		Passwords: svc.auth.Passwords, Users: (&authServer{svc: svc}).copy, Change: svc.proposeAuth,
 		Load: svc.admin.LoadByUser, Ranges: svc.client, RangeRows: svc.admin.Ranges, ClusterError: svc.clusterError,
 	})

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -35,6 +36,23 @@ func TestTenantSet(t *testing.T) {
 		h.run(2, "tenant set blue", "specify a limit")
 		h.run(1, "tenant set bleu --keys 1", "not found")
 		h.as("green").run(1, "tenant set green --keys 1", "permission denied")
+	})
+}
+
+func TestOperatorSeesLeaseCounts(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "blue green", func(h tenantHost) {
+		h.must(h.cli.UserAdd(t.Context(), "oncall", "pw"))
+		h.must(h.cli.UserGrantRole(t.Context(), "oncall", auth.OperatorRole))
+		h.run(0, "tenant set blue --leases 1", "")
+		h.must(h.as("blue").cli.Grant(t.Context(), 600))
+		oncall := h.as("oncall")
+		oncall.run(0, "tenant list", `blue .* 1 of 1 .*full: no new leases`)
+		oncall.run(0, "tenant show blue", `Leases: +1 of 1\n`)
+		oncall.run(0, "tenant show green", `Leases: +0\n`)
+		if listed, err := oncall.cli.Leases(t.Context()); err != nil || len(listed.Leases) > 0 {
+			t.Errorf("the operator lists the leases %v, %v; want none", listed, err)
+		}
 	})
 }
 
