@@ -130,11 +130,8 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 		h.begun[key], current[key] = b, true
 	}
 	for key, b := range h.begun {
-		if current[key] || key.kind == problem.DiskShort.Name && current[problemKey{problem.NodeFull.Name, key.node}] {
+		if current[key] || b.recorded && s.hides(key, current) {
 			continue
-		}
-		if b.recorded && key.kind == problem.NoMargin.Name && s.view().mayFail == 0 {
-			continue // it still holds, but a worse problem hides it, or the cluster has shrunk
 		}
 		if b.recorded && !s.removed(key.node) {
 			words, over := s.ending(key)
@@ -147,6 +144,38 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 	}
 	h.compare(s, record)
 	return events
+}
+
+// replacedBy lists the worse problems that are reported instead of a problem, for the same node if it has one.
+var replacedBy = map[string][]string{
+	problem.Leaderless.Name:     {problem.NoQuorum.Name},
+	problem.FewReplicas.Name:    {problem.NoQuorum.Name, problem.Leaderless.Name},
+	problem.DomainFatal.Name:    {problem.NoQuorum.Name},
+	problem.DiskShort.Name:      {problem.NodeFull.Name},
+	problem.ReplicaMissing.Name: {problem.ReplicaStopped.Name, problem.ReplicaNoSpace.Name},
+}
+
+// hides reports whether a problem that is no longer reported may still hold. current has those that are reported.
+func (s *State) hides(key problemKey, current map[problemKey]bool) bool {
+	for _, worse := range replacedBy[key.kind] {
+		if current[problemKey{worse, key.node}] {
+			return true
+		}
+	}
+	v := s.view()
+	switch key.kind {
+	case problem.NoMargin.Name: // quorum is lost, or the cluster has shrunk
+		return v.mayFail == 0
+	case problem.DomainFatal.Name:
+		return v.small
+	case problem.FewReplicas.Name: // an unreachable node is reported together with the ranges that lack it
+		return slices.ContainsFunc(s.Cluster.Nodes, func(n balancer.Node) bool { return v.held[n.ID].weakened > 0 })
+	case problem.LinkBroken.Name: // a link to an unreachable node is not reported
+		i := slices.IndexFunc(s.Cluster.Nodes, func(n balancer.Node) bool { return uint64(n.ID) == key.node })
+		broken := func(l *pontoonpb.LinkReport) bool { return l.BrokenMs > 0 && !s.removed(l.Node) }
+		return i >= 0 && !s.removed(key.node) && slices.ContainsFunc(s.Nodes[i].Report.GetLinks(), broken)
+	}
+	return false
 }
 
 // ending returns the event text for a problem that is no longer reported. over is false if it may only be hidden:
