@@ -133,12 +133,28 @@ func Rebalancing(s *State, h *History) *pontoonpb.Rebalancing {
 func (s *State) estimate(r *pontoonpb.Rebalancing) time.Duration {
 	w := s.Work
 	switch {
+	case s.waitsForResume():
+		return 0
 	case r.ReplicasPerSecond > 0:
 		return max(time.Duration(float64(w.Replicas)/r.ReplicasPerSecond*float64(time.Second)), time.Second)
 	case stalled(r) && !slices.ContainsFunc(s.Nodes, func(n Node) bool { return len(n.Report.GetSnapshots()) > 0 }):
 		return 0
 	}
 	return max(w.Cooldown+s.copying(w.Replicas, w.Bytes), time.Second)
+}
+
+// waitsForResume reports whether a paused scheduler holds up replicas. Nobody knows when it will be resumed.
+func (s *State) waitsForResume() bool {
+	paused := s.Cluster.Settings.Paused
+	if paused[balancer.Decommission] && slices.ContainsFunc(s.Cluster.Nodes, leaving) || paused[balancer.Finish] {
+		return true
+	}
+	holdsUp := func(r balancer.Refusal) bool { return movesReplicas(r.Scheduler) && paused[r.Scheduler] }
+	return !s.Work.Active && slices.ContainsFunc(s.Plan.Refusals, holdsUp)
+}
+
+func movesReplicas(scheduler string) bool {
+	return scheduler != balancer.Leaders && scheduler != balancer.SplitRanges && scheduler != balancer.MergeRanges
 }
 
 func progressText(r *pontoonpb.Rebalancing) string {
@@ -192,7 +208,7 @@ func (s *State) waitsFor(stalled bool) (out []string) {
 	}
 	for _, r := range s.Plan.Refusals {
 		switch {
-		case r.Scheduler == balancer.Leaders || r.Scheduler == balancer.SplitRanges || r.Scheduler == balancer.MergeRanges:
+		case !movesReplicas(r.Scheduler):
 		case s.Cluster.Settings.Paused[r.Scheduler]:
 			if !s.Work.Active {
 				add(pausedText(r.Scheduler))

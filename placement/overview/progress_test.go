@@ -62,6 +62,21 @@ func TestRebalancing(t *testing.T) {
 	}
 }
 
+// TestPauseGivesNoEstimate: the estimate ends with the pause, and not only once rebalancing counts as blocked.
+func TestPauseGivesNoEstimate(t *testing.T) {
+	for paused, estimated := range map[string]bool{balancer.Decommission: false, balancer.Finish: false, balancer.Hot: true} {
+		s := parseState(t, "n1\nn2\nn3\nn4\nrange 3 - max n1* n2 n3")
+		s.Cluster.Nodes[2].State = balancer.Leaving
+		s.Nodes[2].Had, s.Nodes[2].LeavingFor = 2, time.Minute
+		s.Work = balancer.Work{Replicas: 1, Active: true}
+		s.Cluster.Settings.Paused[paused] = true
+		o := Make(s, nil)
+		if (o.Rebalancing.RemainingMs > 0) != estimated || (o.Nodes[2].MovedInMs > 0) != estimated {
+			t.Errorf("while %s is paused: %q, and n3 is %q", paused, o.Rebalancing.Text, o.Nodes[2].State)
+		}
+	}
+}
+
 // TestProgressAddsUp runs the planner on a cluster whose steps take a random number of plans, and may pass through a
 // joint configuration. In each plan, what is left and what is done add up to the size of the job.
 func TestProgressAddsUp(t *testing.T) {

@@ -80,7 +80,7 @@ func (n *Node) moved(left int, whole *pontoonpb.Rebalancing) (part float64, rest
 		return 0, 0
 	}
 	part = 1 - float64(left)/float64(n.Had)
-	if whole.GetBlocked() {
+	if unknown := whole.GetReplicasLeft() > 0 && whole.GetRemainingMs() == 0; unknown || whole.GetBlocked() {
 		return part, 0
 	}
 	rest = time.Duration(float64(n.LeavingFor) * (1 - part) / part)
