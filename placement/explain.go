@@ -50,6 +50,9 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	if !s.leads() {
 		return nil, s.notLeader()
 	}
+	if t := q.GetRequestedTransfer(); t != nil {
+		s.reports.expectTransfer(s.cfg.Clock.Now(), ids.RangeID(t.RangeId), ids.NodeID(t.Node))
+	}
 	if q.GetQuotas() {
 		return s.quotaList(q.GetTenantUsage()), nil
 	}

@@ -184,7 +184,7 @@ func align(c *balancer.Cluster, left, right *balancer.Range) (*balancer.Plan, er
 	if !settled(left.Desc) || slices.Equal(to, votersOf(right.Desc)) {
 		return nil, nil
 	}
-	move := &balancer.Move{To: to, Scheduler: byOperator, Reason: "have the range that an operator merges it with"}
+	move := &balancer.Move{To: to, Scheduler: byOperator, Reason: "prepares a merge that an operator has requested"}
 	plan := planAlone(c, []*balancer.Range{right}, map[ids.RangeID]*balancer.Move{id: move}, false)
 	if plan.Moves[id] == nil && settled(right.Desc) {
 		return nil, refused("range %d cannot move to the nodes of range %d: one of them is drained, leaving or too full, or the "+
@@ -201,6 +201,11 @@ func scatter(c *balancer.Cluster, ranges []*balancer.Range, last *balancer.Plan)
 		moves = last.Moves
 	}
 	plan = planAlone(c, ranges, moves, true)
+	for i := range plan.Steps {
+		if step := &plan.Steps[i]; step.Scheduler == balancer.Replicas {
+			step.Scheduler, step.Reason = byOperator, "an operator scatters the ranges of a prefix"
+		}
+	}
 	// An empty plan may also mean "not yet": a range that was just split off has neither a known leader nor a size.
 	pending := func(r *balancer.Range) bool { return r.Busy != "" || r.Leader == 0 || plan.Moves[r.Desc.ID] != nil }
 	if len(plan.Steps) == 0 && !plan.AwaitsSizes && !slices.ContainsFunc(ranges, pending) {

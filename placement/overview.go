@@ -28,13 +28,14 @@ type seen struct {
 	// never modified.
 	leaderless, behind map[ids.RangeID]time.Duration
 	history            *overview.History
-	work               balancer.Work      // what remained after the last plan
-	done               overview.Done      // what was completed up to the last plan
-	events             []*pontoonpb.Event // of the last few days, oldest first
-	unsaved            bool               // some events are not in the catalog yet
-	saved              time.Duration      // when events and steps were last written to the catalog
-	steps              *steplog.Log       // nil before this leader's first plan
-	stepsUnsaved       bool               // steps has changes that are not in the catalog yet
+	work               balancer.Work                     // what remained after the last plan
+	done               overview.Done                     // what was completed up to the last plan
+	events             []*pontoonpb.Event                // of the last few days, oldest first
+	unsaved            bool                              // some events are not in the catalog yet
+	saved              time.Duration                     // when events and steps were last written to the catalog
+	steps              *steplog.Log                      // nil before this leader's first plan
+	transfers          map[ids.RangeID]requestedTransfer // until a report shows their outcome
+	stepsUnsaved       bool                              // steps has changes that are not in the catalog yet
 }
 
 // leaving is what a node held when it began to leave, for reporting its progress.

@@ -175,3 +175,12 @@ func TestStrictRuleEndsMoveJob(t *testing.T) {
 		}
 	}
 }
+
+func TestScatterNamesItsCause(t *testing.T) {
+	c := lopsided()
+	ranges, _ := rangesIn(c, ids.UserSpace)
+	plan, _ := scatter(c, ranges, nil)
+	if len(plan.Steps) == 0 || slices.ContainsFunc(plan.Steps, func(s balancer.Step) bool { return s.Scheduler != byOperator }) {
+		t.Errorf("the steps are %v", plan.Steps)
+	}
+}

@@ -57,7 +57,42 @@ func (s *Service) recordPlan(state *overview.State, before *balancer.Cluster, fa
 			s.recordLocked(now, d)
 		}
 	}
+	s.recordTransfersLocked(now)
 	v.stepsUnsaved = v.steps.SetRest(now, atRest) || v.stepsUnsaved
+}
+
+// requestedTransfer is a leader transfer that an operator has sent straight to the range's leader. It may still fail.
+type requestedTransfer struct {
+	steplog.Done
+	at time.Duration
+}
+
+// expectTransfer notes an operator's transfer, so that it is recorded if it succeeds.
+func (s *reports) expectTransfer(now time.Duration, id ids.RangeID, to ids.NodeID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := s.ranges[id]
+	if r == nil || r.leader == to && now-r.since > planEvery { // a report may overtake the note, but only briefly
+		return
+	}
+	step := balancer.Step{Kind: balancer.TransferLeader, Range: id, Node: to, Scheduler: byOperator, Reason: "requested by range transfer-leader"}
+	done := steplog.Done{Step: step}
+	if r.leader != to {
+		done.Leader = r.leader
+	}
+	s.seen.transfers[id] = requestedTransfer{done, now}
+}
+
+// recordTransfersLocked records the requested transfers that the reports confirm. reports.mu must be held.
+func (s *Service) recordTransfersLocked(now time.Time) {
+	st := &s.reports
+	for id, t := range st.seen.transfers {
+		if r := st.ranges[id]; r != nil && r.leader == t.Node {
+			s.recordLocked(now, t.Done)
+		} else if s.cfg.Clock.Now()-t.at > stepTimeout {
+			delete(st.seen.transfers, id)
+		}
+	}
 }
 
 // sentLocked returns what the record needs to know about a step before it changes the range. reports.mu must be held.
@@ -71,6 +106,9 @@ func (s *reports) sentLocked(step balancer.Step) steplog.Done {
 
 // recordLocked counts a step that has succeeded. reports.mu must be held.
 func (s *Service) recordLocked(now time.Time, d steplog.Done) {
+	if d.Kind == balancer.TransferLeader { // the step that enforces a pin may be the same transfer
+		delete(s.reports.seen.transfers, d.Range)
+	}
 	if v := &s.reports.seen; v.steps != nil {
 		d.Scheduler = v.steps.Add(now, d)
 		v.stepsUnsaved = true

@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/internal/steplog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -69,4 +70,37 @@ func TestHandOverSavesSteps(t *testing.T) {
 			t.Error("a query for the settings returns the record")
 		}
 	})
+}
+
+// TestRequestedTransfersAreRecorded: the history has an operator's transfer once, and only if it has changed the leader.
+func TestRequestedTransfersAreRecorded(t *testing.T) {
+	for name, tc := range map[string]struct {
+		to, reported ids.NodeID
+		alsoStep     bool
+		want         int
+	}{
+		"succeeds":            {to: 2, reported: 2, want: 1},
+		"its pin enforces it": {to: 2, reported: 2, alsoStep: true, want: 1},
+		"fails":               {to: 2, reported: 1},
+		"leads already":       {to: 1, reported: 1},
+	} {
+		s, now := stepWorld(nil), time.Now()
+		st := &s.reports
+		st.seen.steps = steplog.Decode(nil, now)
+		st.setLeaderLocked(st.ranges[3], 1, s.cfg.Clock.Now()-time.Minute)
+		st.expectTransfer(s.cfg.Clock.Now(), 3, tc.to)
+		s.recordTransfersLocked(now)
+		if tc.alsoStep {
+			s.recordLocked(now, steplog.Done{Kind: balancer.TransferLeader, Range: 3, Node: tc.to, Scheduler: byOperator, Leader: 1})
+		}
+		st.setLeaderLocked(st.ranges[3], tc.reported, s.cfg.Clock.Now())
+		s.recordTransfersLocked(now)
+		s.recordTransfersLocked(now)
+		s.recordLocked(now, steplog.Done{Kind: balancer.TransferLeader, Range: 3, Node: 3, Scheduler: balancer.Leaders})
+		saved := steplog.Decode(st.seen.steps.Encode(now), now)
+		got := saved.Summary(now, lopsided(), steplog.Moving, 0).Changes
+		if len(got) != tc.want || tc.want == 1 && (got[0].Cause != "operator" || got[0].From != 1 || got[0].To != 2) {
+			t.Errorf("%s: the history has %v", name, got)
+		}
+	}
 }

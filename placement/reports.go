@@ -120,7 +120,8 @@ func (s *reports) forget() {
 	s.staging = staging{}
 	s.links.forget()
 	s.ended = outcomes{done: map[ids.RangeID]*doing{}, failed: map[ids.RangeID]bool{}, retries: retry.Log{}, copying: map[copyKey]doing{}}
-	s.seen, s.scatters, s.copies = seen{history: &overview.History{}}, nil, nil
+	s.seen = seen{history: &overview.History{}, transfers: map[ids.RangeID]requestedTransfer{}}
+	s.scatters, s.copies = nil, nil
 }
 
 // heardLocked returns when a node last reported. If it never has, it returns when this leader learned of the node, so

@@ -261,6 +261,7 @@ func (s *Service) RangeMove(
 
 // Plan implements pontoonpb.AdminServer.
 func (s *Service) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+	q.RequestedTransfer = nil // only RangeTransfer adds to the history
 	if q.Suppose != nil && len(q.Suppose.Labels) == 0 {
 		return s.judge(ctx, q)
 	}

@@ -92,7 +92,7 @@ func (s *Service) pin(
 const releaseWithin = 2 * time.Second
 
 // settlePins releases the pins that would contradict the outcome of a transfer: its own if it failed, and otherwise
-// the earlier ones of the range's leader. It returns the transfer's error.
+// the earlier ones of the range's leader. It also tells placement of the transfer, for the plan's history. It returns the transfer's error.
 func (s *Service) settlePins(ctx context.Context, resp *pontoonpb.RangeChangeResponse, pin *pontoonpb.JobRecord, failed error) error {
 	p := s.deps.Placement
 	if p == nil {
@@ -107,7 +107,7 @@ func (s *Service) settlePins(ctx context.Context, resp *pontoonpb.RangeChangeRes
 		}
 		return failed
 	}
-	plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{})
+	plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{RequestedTransfer: &pontoonpb.PlanStep{RangeId: pin.RangeId, Node: pin.To}})
 	if err != nil {
 		say(resp, "Placement did not answer, so an earlier pin may take the leadership back: see pontoon job list.")
 	}

@@ -59,7 +59,7 @@ func TestOperatorRequests(t *testing.T) {
 func TestOperatorFields(t *testing.T) {
 	rootOnly := []protoreflect.FullName{
 		"pontoonpb.PlanQuery.starting", "pontoonpb.PlanQuery.joined", "pontoonpb.SetNodeState.force",
-		"pontoonpb.SettingRecord.fencing_token", "pontoonpb.SettingRecord.tenant",
+		"pontoonpb.SettingRecord.fencing_token", "pontoonpb.SettingRecord.tenant", "pontoonpb.PlanQuery.requested_transfer",
 	}
 	for _, m := range []proto.Message{&pontoonpb.PlanQuery{}, &pontoonpb.SetNodeState{}, &pontoonpb.SettingRecord{}} {
 		message := m.ProtoReflect().Descriptor()

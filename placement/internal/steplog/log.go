@@ -21,7 +21,7 @@ const (
 	// changesMax limits all changes, and rangeChangesMax those of one range.
 	changesMax      = 1000
 	rangeChangesMax = 8
-	// transfersMax limits the leader transfers among the changes. They are cheap and frequent, and would displace moves.
+	// transfersMax limits the routine leader transfers among the changes. They are cheap and frequent, and would displace moves.
 	transfersMax = 200
 	// reasonMax limits the bytes of a reason.
 	reasonMax = 200
@@ -53,6 +53,9 @@ type change struct {
 	Cause  string        `json:"cause"`
 	Reason string        `json:"reason"`
 }
+
+// routine reports whether a change is a leader transfer that no operator has asked for.
+func (c *change) routine() bool { return c.Kind == kindTransfer && c.Cause != Operator }
 
 func (c *change) concerns(id ids.RangeID) bool { return c.Range == id || slices.Contains(c.Others, id) }
 
@@ -172,17 +175,17 @@ func (l *Log) Clone() *Log {
 	return &c
 }
 
-// trim drops the oldest changes that exceed a limit. Of each range's leader transfers, only the last is kept.
+// trim drops the oldest changes that exceed a limit. Of each range's routine leader transfers, only the last is kept.
 func (l *Log) trim() {
 	kept := make([]change, 0, min(len(l.Changes), changesMax))
 	changes, transferred := map[ids.RangeID]int{}, map[ids.RangeID]bool{}
 	for _, c := range slices.Backward(l.Changes) {
 		switch {
 		case len(kept) == changesMax:
-		case c.Kind != kindTransfer && changes[c.Range] < rangeChangesMax:
+		case !c.routine() && changes[c.Range] < rangeChangesMax:
 			changes[c.Range]++
 			kept = append(kept, c)
-		case c.Kind == kindTransfer && !transferred[c.Range] && len(transferred) < transfersMax:
+		case c.routine() && !transferred[c.Range] && len(transferred) < transfersMax:
 			transferred[c.Range] = true
 			kept = append(kept, c)
 		}

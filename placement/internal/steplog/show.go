@@ -43,7 +43,7 @@ func (l *Log) Summary(now time.Time, c *balancer.Cluster, status Status, since i
 		return cmp.Or(cmp.Compare(b.Day.Bytes, a.Day.Bytes), cmp.Compare(b.Day.Steps, a.Day.Steps), cmp.Compare(a.Cause, b.Cause))
 	})
 	for _, past := range slices.Backward(l.Changes) {
-		if past.Kind != kindTransfer && past.At >= since && (since != 0 || len(out.Changes) < changesShown) {
+		if !past.routine() && past.At >= since && (since != 0 || len(out.Changes) < changesShown) {
 			out.Changes = append(out.Changes, past.toProto(c))
 		}
 	}
@@ -54,10 +54,10 @@ func (l *Log) Summary(now time.Time, c *balancer.Cluster, status Status, since i
 func (l *Log) Explain(now time.Time, c *balancer.Cluster, id ids.RangeID) (lines []string) {
 	transferred := false
 	for _, past := range slices.Backward(l.Changes) {
-		if !past.concerns(id) || past.Kind == kindTransfer && transferred || len(lines) > rangeChangesMax {
+		if !past.concerns(id) || past.routine() && transferred || len(lines) > rangeChangesMax {
 			continue
 		}
-		transferred = transferred || past.Kind == kindTransfer
+		transferred = transferred || past.routine()
 		text := past.text(c, id)
 		if past.Bytes > 0 {
 			text += ", " + humanize.Bytes(past.Bytes)
