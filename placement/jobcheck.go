@@ -23,15 +23,19 @@ func (s *Service) checkJob(j catalog.Job) (*pontoonpb.PlanReply, error) {
 		return nil, s.notLeader()
 	}
 	s.mu.Lock()
-	jobs := len(s.mu.catalog.Jobs())
+	jobs := s.mu.catalog.Jobs()
 	s.mu.Unlock()
-	if jobs >= jobsMax {
-		return nil, refused("the cluster has %d jobs and pins: wait for some to end, or use pontoon job cancel", jobs)
+	if len(jobs) >= jobsMax {
+		return nil, refused("the cluster has %d jobs and pins: wait for some to end, or use pontoon job cancel", len(jobs))
 	}
-	undone, err := checkJob(s.cluster(), j)
+	c := s.cluster()
+	undone, err := checkJob(c, j)
 	reply := &pontoonpb.PlanReply{MayPin: true} // without it, a node of 0.9.0 would start no job
 	if undone != "" {
 		reply.Says = []string{"Warning: this will be undone, because " + undone + "."}
+	}
+	if err == nil && j.Kind == catalog.JobMerge {
+		reply.Says = append(reply.Says, pinsEndedBy(rangeOf(c, j.Other).Desc, jobs, s.cfg.Wall.Now())...)
 	}
 	return reply, err
 }

@@ -118,6 +118,8 @@ func jobStep(c *balancer.Cluster, j catalog.Job, agreed time.Time) (r *balancer.
 		return nil, nil, "the pin has expired"
 	case j.Kind == catalog.JobPinLeader && (nodeOf(c, j.To) == nil || nodeOf(c, j.To).State == balancer.Gone):
 		return nil, nil, "the node has been removed"
+	case pinsPlacement(j) && mergedAway(c, j):
+		return nil, nil, "its range has been merged"
 	case j.IsPin() || j.Kind == catalog.JobScatter:
 		return nil, nil, ""
 	}

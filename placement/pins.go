@@ -42,6 +42,28 @@ func pinHolds(j catalog.Job, now time.Time) bool {
 	return j.Until.After(now) && !walltime.Ahead(j.Created, now)
 }
 
+// pinsPlacement reports whether a job keeps replicas or a leader where an operator has put them.
+func pinsPlacement(j catalog.Job) bool {
+	return j.Kind == catalog.JobPin || j.Kind == catalog.JobPinLeader
+}
+
+// mergedAway reports whether the range at the start of a pin was merged into its left neighbor. Only an operator does
+// that to a pinned range, and the merged range is where the neighbor was.
+func mergedAway(c *balancer.Cluster, pin catalog.Job) bool {
+	ranges, _ := rangesIn(c, pin.Span())
+	return len(ranges) > 0 && string(ranges[0].Desc.Span.Start) < pin.Start
+}
+
+// pinsEndedBy returns a sentence for each pin that the merge of a range into its left neighbor ends.
+func pinsEndedBy(right *ids.Descriptor, jobs []catalog.Job, now time.Time) (lines []string) {
+	for _, j := range jobs {
+		if pinsPlacement(j) && pinHolds(j, now) && j.Start == string(right.Span.Start) {
+			lines = append(lines, fmt.Sprintf("The merge ends pin %d, which keeps range %d where an operator has put it.", j.ID, right.ID))
+		}
+	}
+	return lines
+}
+
 // applyPins marks the pinned ranges of a snapshot, and returns the nodes on which leaders are pinned. Jobs are
 // sorted by age, so the newest of two overlapping pins wins.
 func applyPins(c *balancer.Cluster, jobs []catalog.Job, now time.Time) map[*balancer.Range]ids.NodeID {

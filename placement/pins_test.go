@@ -184,3 +184,28 @@ func TestScatterNamesItsCause(t *testing.T) {
 		t.Errorf("the steps are %v", plan.Steps)
 	}
 }
+
+// TestMergeEndsPin: the preview of a merge names the pins that it ends, and no others.
+func TestMergeEndsPin(t *testing.T) {
+	for _, tc := range []struct {
+		kind, start, end string
+		ends             bool
+	}{
+		{catalog.JobPin, "b", "c", true},
+		{catalog.JobPinLeader, "b", "c", true},
+		{catalog.JobPin, "a", "b", false},
+		{catalog.JobPin, "a", "c", false}, // its range was split
+		{catalog.JobPin, "c", "d", false},
+		{catalog.JobKeepSplit, "b", "f", false},
+	} {
+		c, now, span := lopsided(), time.Now(), ids.UserSpan([]byte(tc.start), []byte(tc.end))
+		pin := catalog.Job{Kind: tc.kind, To: 1, Start: string(span.Start), End: string(span.End), Until: now.Add(time.Hour)}
+		named := len(pinsEndedBy(c.Ranges[1].Desc, []catalog.Job{pin}, now)) > 0
+		_, _, before := jobStep(c, pin, now)
+		c.Ranges[0].Desc.Span.End = c.Ranges[1].Desc.Span.End
+		c.Ranges = slices.Delete(c.Ranges, 1, 2)
+		if _, _, after := jobStep(c, pin, now); before != "" || named != tc.ends || (after != "") != tc.ends {
+			t.Errorf("%+v: named %v; ends with %q before the merge, and %q after it", tc, named, before, after)
+		}
+	}
+}
