@@ -47,6 +47,7 @@ func newAuditLogOn(t *testing.T, fs vfs.FS) *audit.Log {
 // openAuditLog returns a log whose disk never fills.
 func openAuditLog(cfg audit.Config) *audit.Log {
 	cfg.Spare = func() int64 { return 1 << 40 }
+	cfg.NodeName = func(ids.NodeID) string { return "" }
 	cfg.Logger = zap.NewNop()
 	cfg.Registerer = prometheus.NewRegistry()
 	return audit.New(cfg)
@@ -285,15 +286,15 @@ func testAuditUsers(t *testing.T) {
 		req    proto.Message
 		want   string
 	}{
-		{alice, "KV/Put", put("/b", "a-secret-value"), "alice KV/Put [{/b  0 put}] map[] refused"},
-		{alice, "KV/Range", get("/b"), "alice KV/Range [{/b  0 get}] map[] refused"},
-		{alice, "KV/RangeStream", get("/b"), "alice KV/RangeStream [{/b  0 get}] map[] refused"},
-		{alice, "Watch/Watch", nil, "alice Watch/Watch [{a  0 watch}] map[] refused"},
+		{alice, "KV/Put", put("/b", "a-secret-value"), "alice KV/Put [put /b] map[] refused"},
+		{alice, "KV/Range", get("/b"), "alice KV/Range [get /b] map[] refused"},
+		{alice, "KV/RangeStream", get("/b"), "alice KV/RangeStream [get /b] map[] refused"},
+		{alice, "Watch/Watch", nil, "alice Watch/Watch [watch a] map[] refused"},
 		{alice, "Lock/Unlock", &pontoonpb.UnlockRequest{Key: []byte("/b")},
-			"alice Lock/Unlock [{/b  0 }] map[] refused"},
+			"alice Lock/Unlock [ /b] map[] refused"},
 		{alice, "Maintenance/Snapshot", nil, "alice Maintenance/Snapshot [] map[] refused"},
-		{t.Context(), "KV/Put", put("/a", ""), " KV/Put [{/a  0 put}] map[] refused"},
-		{wrong, "KV/Put", put("/a", ""), " KV/Put [{/a  0 put}] map[] refused"},
+		{t.Context(), "KV/Put", put("/a", ""), " KV/Put [put /a] map[] refused"},
+		{wrong, "KV/Put", put("/a", ""), " KV/Put [put /a] map[] refused"},
 		{t.Context(), "Auth/Authenticate", &pb.AuthenticateRequest{Name: "root", Password: "a-secret-guess"},
 			" Auth/Authenticate [] map[user:root] refused"},
 		{root, "Auth/UserChangePassword",
@@ -308,7 +309,11 @@ func testAuditUsers(t *testing.T) {
 		err := m.call(c.ctx, g.conn, c.req)
 		var got []string
 		for _, r := range a.next() {
-			got = append(got, fmt.Sprint(r.User, " ", r.Method, " ", r.Keys, " ", r.Request, " ", r.Outcome))
+			var keys []string
+			for _, k := range r.Keys {
+				keys = append(keys, k.Op+" "+k.Key+k.End)
+			}
+			got = append(got, fmt.Sprint(r.User, " ", r.Method, " ", keys, " ", r.Request, " ", r.Outcome))
 		}
 		if len(got) != 1 || got[0] != c.want {
 			t.Errorf("%s (%v) has left %q, want %q", c.method, err, got, c.want)

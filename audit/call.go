@@ -48,6 +48,9 @@ type Call struct {
 	Address string
 }
 
+// ClusterUser is the user of what the cluster does by itself.
+const ClusterUser = "pontoon:cluster"
+
 // LeaseExpired is the method of a Call without a client: a lease was revoked because its time was over. Its
 // messages are those of LeaseRevoke.
 const LeaseExpired = "LeaseExpired"
@@ -57,7 +60,7 @@ const NodeStart = "Node/NodeStart"
 
 // RecordStart records the start of the node, with the log's configuration.
 func (l *Log) RecordStart() {
-	l.Record(Call{Time: time.Now(), Method: NodeStart, Request: &l.cfg, Privileged: true})
+	l.Record(Call{Time: time.Now(), Method: NodeStart, Request: &l.cfg, User: ClusterUser, Privileged: true})
 }
 
 // The methods of events on the peer port. MemberJoin is the request of a new node to join the cluster; its

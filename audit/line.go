@@ -25,7 +25,7 @@ type Record struct {
 	Keys     []Key             `json:"keys,omitempty"`
 	MoreKeys int               `json:"moreKeys,omitempty"` // omitted keys of a refused call
 	Request  map[string]string `json:"request,omitempty"`  // what else it names
-	Revision int64             `json:"revision,omitempty"` // of the response's header
+	Revision int64             `json:"revision,omitempty"` // of the response's header; 0 if a delete has found nothing
 	// Succeeded says whether the compares of a Txn were true. It is nil unless the Txn has a response.
 	Succeeded *bool  `json:"succeeded,omitempty"`
 	Code      string `json:"code,omitempty"`    // gRPC's
@@ -53,6 +53,10 @@ type Key struct {
 	Bytes int `json:"bytes,omitempty"`
 	// Op is what the call does with the key. It is empty if the call only names it, as a permission does.
 	Op string `json:"op,omitempty"`
+	// Lease is the lease that a put attaches the key to, in hexadecimal.
+	Lease string `json:"lease,omitempty"`
+	// Deleted is the number of keys that a delete has removed. It is nil unless the call has succeeded.
+	Deleted *int64 `json:"deleted,omitempty"`
 }
 
 // The operations on keys.
@@ -64,6 +68,9 @@ const (
 	OpWatch   = "watch"
 	OpList    = "list" // only the names of the keys were read
 )
+
+// Ops lists the operations.
+var Ops = []string{OpPut, OpDelete, OpGet, OpCompare, OpWatch, OpList}
 
 const (
 	// lineEnd ends each line. The writer inserts its own fields before it.
@@ -84,10 +91,14 @@ type encoder struct {
 // encode returns the lines of a call, which are valid until e is used again. It does by hand what encoding/json would do
 // with a Record, which takes ten times as long.
 func (l *Log) encode(e *encoder, c *Call, code codes.Code, outcome string) []byte {
+	e.nodeName = l.cfg.NodeName
 	e.describe(c.Request, c.Response)
 	defer e.reset()
 	e.head = l.appendHead(e.head[:0], c)
 	e.tail = e.appendFacts(e.tail[:0])
+	if !e.deletedNothing() {
+		e.tail = appendNumber(e.tail, "revision", revisionOf(c.Response))
+	}
 	e.tail = appendResult(e.tail, c.Response, code, outcome)
 
 	b, keys := e.out[:0], e.keys
@@ -124,7 +135,6 @@ func (l *Log) appendHead(b []byte, c *Call) []byte {
 }
 
 func appendResult(b []byte, resp any, code codes.Code, outcome string) []byte {
-	b = appendNumber(b, "revision", revisionOf(resp))
 	if txn, _ := resp.(*pb.TxnResponse); txn != nil {
 		b = append(b, `,"succeeded":`...)
 		b = strconv.AppendBool(b, txn.Succeeded)
@@ -183,6 +193,13 @@ func appendKey(b []byte, k *span) []byte {
 		b = append(b, `,"op":"`...)
 		b = append(b, k.op...)
 		b = append(b, '"')
+	}
+	if k.lease != 0 {
+		b = appendField(b, "lease", leaseText(k.lease))
+	}
+	if k.deleted != nil {
+		b = append(b, `,"deleted":`...)
+		b = strconv.AppendInt(b, *k.deleted, 10)
 	}
 	return append(b, '}')
 }

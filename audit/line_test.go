@@ -37,6 +37,14 @@ func deletes(key, end string) *pb.DeleteRangeRequest {
 	return &pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(end)}
 }
 
+func deleteOp(key string) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: deletes(key, "")}}
+}
+
+func deletedOp(keys int64) *pb.ResponseOp {
+	return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: &pb.DeleteRangeResponse{Deleted: keys}}}
+}
+
 func nested(ops ...*pb.RequestOp) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Success: ops}}}
 }
@@ -91,6 +99,21 @@ func TestLines(t *testing.T) {
 		{Method: "/pontoonpb.Admin/NodeState",
 			Request: &pontoonpb.SetNodeState{Node: 0xabc, State: pontoonpb.NodeState_NODE_GONE},
 			Err:     status.Error(codes.Unavailable, "no answer")},
+		{Method: "/pontoonpb.Admin/RangeMove", Request: &pontoonpb.RangeMoveRequest{RangeId: 3, From: 0xa1, To: 0xa2}},
+		{Method: "/pontoonpb.Recovery/RangeRecover", Request: &pontoonpb.RecoveryRequest{Lost: []uint64{0xa2, 0xabc}}},
+		{Method: "/etcdserverpb.Cluster/MemberRemove", Request: &pb.MemberRemoveRequest{ID: 0xa2}},
+		{Method: "/pontoonpb.Admin/RangeSplit", Request: &pontoonpb.RangeSplitRequest{Key: []byte("m")},
+			Response: &pontoonpb.RangeChangeResponse{
+				Before: []*pontoonpb.Descriptor{{Id: 3}}, After: []*pontoonpb.Descriptor{{Id: 3}, {Id: 9}},
+			}},
+		{Method: "/etcdserverpb.KV/Put", Request: &pb.PutRequest{Key: []byte("/a"), Lease: 0x1234abcd}},
+		{Method: "/etcdserverpb.KV/DeleteRange", Request: deletes("/a", "/b"),
+			Response: &pb.DeleteRangeResponse{Header: header(10), Deleted: 2}},
+		{Method: "/etcdserverpb.KV/DeleteRange", Request: deletes("/a", ""), Response: &pb.DeleteRangeResponse{Header: header(11)}},
+		{Method: "/etcdserverpb.KV/Txn", Request: &pb.TxnRequest{Success: []*pb.RequestOp{deleteOp("/a"), deleteOp("/b")}},
+			Response: &pb.TxnResponse{Header: header(12), Succeeded: true, Responses: []*pb.ResponseOp{deletedOp(0), deletedOp(1)}}},
+		{Method: "/etcdserverpb.KV/Txn", Request: &pb.TxnRequest{Success: []*pb.RequestOp{deleteOp("/a"), putOp("/b")}},
+			Response: &pb.TxnResponse{Header: header(13), Succeeded: true, Responses: []*pb.ResponseOp{deletedOp(0), {}}}},
 	} {
 		c.Time = at
 		code, outcome := outcomeOf(c.Err)

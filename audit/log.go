@@ -34,6 +34,8 @@ type Config struct {
 	Dir  string // for the files; made with the first record
 	Node string // the node's name
 	ID   ids.NodeID
+	// NodeName returns the name of any node, or "". It must not block.
+	NodeName func(ids.NodeID) string
 	// Spare returns how many bytes may be written to the disk before the node counts as full. The log stops
 	// before that, because the node's data need the space more.
 	Spare      func() int64

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -57,6 +58,7 @@ func newLog(cfg Config) *Log {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
+	cfg.NodeName = func(id ids.NodeID) string { return map[ids.NodeID]string{0xa1: "n1", 0xa2: "n2"}[id] }
 	cfg.Registerer = prometheus.NewRegistry()
 	return New(cfg)
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -17,12 +16,10 @@ type Answer struct {
 	Response *pontoonpb.AuditResponse
 }
 
-// line is a line with what decides its place among those of other nodes.
+// line is a line, and what it says.
 type line struct {
-	text     []byte
-	Time     time.Time `json:"time"`
-	Method   string    `json:"method"`
-	Revision int64     `json:"revision"`
+	text []byte
+	Record
 }
 
 // Merge joins the answers of several nodes into one. Calls that have changed keys are in the order of their
@@ -30,6 +27,7 @@ type line struct {
 // that their node knew.
 func Merge(r *pontoonpb.AuditRequest, answers []Answer) *pontoonpb.AuditResponse {
 	resp := &pontoonpb.AuditResponse{}
+	q := newQuery(r)
 	var numbered, others, all []line
 	oldest := map[string]bool{} // the first lines of the nodes that have left out older ones
 	for _, a := range answers {
@@ -40,7 +38,10 @@ func Merge(r *pontoonpb.AuditRequest, answers []Answer) *pontoonpb.AuditResponse
 	}
 	for _, text := range distinctLines(answers) {
 		l := line{text: text}
-		if json.Unmarshal(text, &l) != nil {
+		if json.Unmarshal(text, &l.Record) != nil {
+			continue
+		}
+		if ignoredByOldNodes := q.op != "" || q.lease != ""; ignoredByOldNodes && !q.wants(&l.Record) {
 			continue
 		}
 		if l.Revision > 0 && LevelOf(l.Method) == Writes {
@@ -62,7 +63,7 @@ func Merge(r *pontoonpb.AuditRequest, answers []Answer) *pontoonpb.AuditResponse
 	}
 	all = append(all, others...)
 	// Before the oldest line of a node that has left out some, the list would have gaps.
-	first := max(0, len(all)-newQuery(r).limit)
+	first := max(0, len(all)-q.limit)
 	for i, l := range all {
 		if oldest[string(l.text)] {
 			first = max(first, i)
@@ -104,8 +105,9 @@ func distinctLines(answers []Answer) (lines [][]byte) {
 // would look as if there had been none.
 func notRecorded(r *pontoonpb.AuditRequest, answers []Answer) (errs []string) {
 	wanted := Changes
+	asksForWrites := r.Method != "" || len(r.Key) > 0 || r.Op == OpPut || r.Op == OpDelete || r.Lease != 0
 	for method, level := range levels {
-		if level == Writes && hasName(method, r.Method) && (r.Method != "" || len(r.Key) > 0) {
+		if level == Writes && hasName(method, r.Method) && asksForWrites {
 			wanted = Writes
 		}
 	}

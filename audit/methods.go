@@ -31,6 +31,14 @@ func methods() []string {
 	return slices.Compact(all)
 }
 
+// CheckOp returns an error if a query for an operation on keys could never match.
+func CheckOp(op string) error {
+	if op != "" && !slices.Contains(Ops, op) {
+		return fmt.Errorf("invalid operation %.80q: expected one of %s", op, strings.Join(Ops, ", "))
+	}
+	return nil
+}
+
 // CheckMethod returns an error that lists the methods if a query for name could never match. Without it, a
 // typo would look like proof that nothing has happened.
 func CheckMethod(name string) error {

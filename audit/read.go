@@ -179,6 +179,7 @@ type query struct {
 	key          []byte    // the only one of keys, if there is only one
 	keyText      []byte    // how every key in keys begins in a line
 	user, method string
+	op, lease    string // as in a line; empty: any
 	userText     []byte // how user begins in a line
 	since, until time.Time
 	limit        int
@@ -191,11 +192,14 @@ type query struct {
 
 func newQuery(r *pontoonpb.AuditRequest) *query {
 	q := &query{
-		user: r.User, method: r.Method,
+		user: r.User, method: r.Method, op: r.Op,
 		since: time.Unix(0, r.SinceNs), limit: linesDefault,
 	}
 	if r.Limit > 0 {
 		q.limit = int(min(r.Limit, linesMax))
+	}
+	if r.Lease != 0 {
+		q.lease = leaseText(r.Lease)
 	}
 	if r.UntilNs != 0 {
 		q.until = time.Unix(0, r.UntilNs)
@@ -226,6 +230,9 @@ func (q *query) mayWant(line []byte) bool {
 	if q.user != "" && !bytes.Contains(line, q.userText) {
 		return false
 	}
+	if !bytes.Contains(line, []byte(q.op)) || !bytes.Contains(line, []byte(q.lease)) {
+		return false
+	}
 	if q.method != "" {
 		_, method, _ := bytes.Cut(line, []byte(`"method":"`)) // texts of clients have no bare quotes
 		if end := bytes.IndexByte(method, '"'); end < 0 || !hasName(string(method[:end]), q.method) {
@@ -247,7 +254,7 @@ func (q *query) take(line []byte) {
 	if at.Before(q.since) || !q.until.IsZero() && !at.Before(q.until) {
 		return
 	}
-	if q.keys != nil || q.user != "" || q.method != "" {
+	if q.keys != nil || q.user != "" || q.method != "" || q.op != "" || q.lease != "" {
 		if !q.mayWant(line) {
 			return
 		}
@@ -284,7 +291,15 @@ func (q *query) wants(r *Record) bool {
 	if !hasName(r.Method, q.method) {
 		return false
 	}
-	return q.keys == nil || slices.ContainsFunc(r.Keys, func(k Key) bool { return q.touches(k, cutAt) })
+	namesLease := q.lease == "" || q.lease == r.Request["lease"]
+	if namesLease && q.keys == nil && q.op == "" {
+		return true
+	}
+	return slices.ContainsFunc(r.Keys, func(k Key) bool {
+		hasOp := q.op == "" || q.op == k.Op
+		hasLease := namesLease || q.lease == k.Lease
+		return hasOp && hasLease && (q.keys == nil || q.touches(k, cutAt))
+	})
 }
 
 // hasName reports whether a method, such as KV/Put, is meant by a name: Put, KV/Put, or the full one. An

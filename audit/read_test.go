@@ -101,6 +101,41 @@ func TestRead(t *testing.T) {
 	})
 }
 
+// TestFindDeletions: one filter finds a key's deletions by any method, and its lease leads to the remaining one.
+func TestFindDeletions(t *testing.T) {
+	run(t, Config{Level: Writes}, func(w *world) {
+		txn := func(ops ...*pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: ops} }
+		for i, c := range []Call{
+			{Method: "KV/DeleteRange", Request: deletes("/a", "/c")},
+			{Method: "KV/Txn", Request: txn(nested(deleteOp("/b")))},
+			{Method: "KV/Txn", Request: txn(putOp("/b"), deleteOp("/d"))},
+			{Method: "KV/Put", Request: &pb.PutRequest{Key: []byte("/b"), Lease: 0x7ab}},
+			{Method: LeaseExpired, Request: &pb.LeaseRevokeRequest{ID: 0x7ab}},
+			{Method: LeaseExpired, Request: &pb.LeaseRevokeRequest{ID: 0x7abc}},
+		} {
+			c.Time, c.User = time.Now(), fmt.Sprint(i)
+			w.Record(c)
+		}
+		everything := []Answer{{Node: "0.9.0", Response: w.ask(&pontoonpb.AuditRequest{})}}
+		for want, r := range map[string]*pontoonpb.AuditRequest{
+			"01":  {Key: []byte("/b"), Op: OpDelete},
+			"012": {Op: OpDelete},
+			"34":  {Lease: 0x7ab},
+			"3":   {Lease: 0x7ab, Op: OpPut},
+		} {
+			for _, resp := range []*pontoonpb.AuditResponse{w.ask(r), Merge(r, everything)} {
+				got := ""
+				for _, l := range resp.Lines {
+					got += records(t, string(l))[0].User
+				}
+				if got != want {
+					t.Errorf("%v finds the calls %s, want %s", r, got, want)
+				}
+			}
+		}
+	})
+}
+
 // TestReadFiles: a query goes back through the files, and stops when it has what it wants.
 func TestReadFiles(t *testing.T) {
 	run(t, Config{Level: Writes}, func(w *world) {

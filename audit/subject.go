@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -24,11 +25,29 @@ type subject struct {
 	keys []span
 	// facts are names and numbers: name, value, name, value.
 	facts []string
+	// nodeName is Config.NodeName.
+	nodeName func(ids.NodeID) string
 }
 
 type span struct {
 	op       string
 	key, end []byte
+	lease    int64  // that a put attaches the key to
+	deleted  *int64 // the number of keys that a delete has removed; nil: unknown
+}
+
+// deletedNothing reports whether a call has tried to delete keys, but has changed none. The revision in its response is
+// then that of some other write.
+func (s *subject) deletedNothing() bool {
+	tried := false
+	for i := range s.keys {
+		k := &s.keys[i]
+		if k.op == OpPut || k.deleted != nil && *k.deleted > 0 {
+			return false
+		}
+		tried = tried || k.deleted != nil
+	}
+	return tried
 }
 
 // reset empties the subject for the next call, and lets go of the request's memory.
@@ -45,7 +64,8 @@ func (s *subject) describe(req, resp any) {
 	case *pb.PutRequest:
 		s.addPut(r)
 	case *pb.DeleteRangeRequest:
-		s.addDelete(r)
+		result, _ := resp.(*pb.DeleteRangeResponse)
+		s.addDelete(r, result)
 	case *pb.TxnRequest:
 		result, _ := resp.(*pb.TxnResponse)
 		s.addTxn(r, result)
@@ -57,7 +77,7 @@ func (s *subject) describe(req, resp any) {
 		}
 	default:
 		if !s.describeLease(req, resp) && !s.describeAuth(req) && !s.describeCluster(req, resp) {
-			s.describeAdmin(req)
+			s.describeAdmin(req, resp)
 		}
 	}
 }
@@ -159,28 +179,30 @@ func (s *subject) describeCluster(req, resp any) bool {
 	switch r := req.(type) {
 	case *pb.MemberAddRequest:
 		if added, _ := resp.(*pb.MemberAddResponse); added != nil {
-			s.say("member", nodeText(added.Member.GetID()))
+			s.say("member", memberText(added.Member.GetID()))
 		}
 		s.say("peerURLs", hostsText(r.PeerURLs))
 	case *pontoonpb.IntroduceRequest:
 		if joined, _ := resp.(*pontoonpb.Introduction); joined != nil {
-			s.say("member", nodeText(joined.Node))
+			s.say("member", memberText(joined.Node))
 		}
 		s.say("name", r.Name, "peerURLs", hostsText(r.PeerUrls))
 	case error:
 		s.say("reason", strings.TrimPrefix(r.Error(), "tls: "))
 	case *pb.MemberRemoveRequest:
-		s.say("member", nodeText(r.ID))
+		s.sayMember(r.ID)
 	case *pb.MemberUpdateRequest:
-		s.say("member", nodeText(r.ID), "peerURLs", hostsText(r.PeerURLs))
+		s.sayMember(r.ID)
+		s.say("peerURLs", hostsText(r.PeerURLs))
 	case *pb.MemberPromoteRequest:
-		s.say("member", nodeText(r.ID))
+		s.sayMember(r.ID)
 	case *pb.CompactionRequest:
 		s.say("revision", strconv.FormatInt(r.Revision, 10))
 	case *pb.AlarmRequest:
-		s.say("action", r.Action.String(), "alarm", r.Alarm.String(), "member", nodeText(r.MemberID))
+		s.say("action", r.Action.String(), "alarm", r.Alarm.String())
+		s.sayMember(r.MemberID)
 	case *pb.MoveLeaderRequest:
-		s.say("to", nodeText(r.TargetID))
+		s.say("to", s.names(r.TargetID))
 	case *pb.DowngradeRequest:
 		s.say("action", r.Action.String())
 	default:
@@ -189,28 +211,31 @@ func (s *subject) describeCluster(req, resp any) bool {
 	return true
 }
 
-func (s *subject) describeAdmin(req any) {
+func (s *subject) describeAdmin(req, resp any) {
 	switch r := req.(type) {
 	case *pontoonpb.RangeSplitRequest:
 		s.add(r.Key, nil)
+		if split, _ := resp.(*pontoonpb.RangeChangeResponse); len(split.GetBefore()) == 1 && len(split.GetAfter()) == 2 {
+			s.say("range", rangeText(split.Before[0].GetId()), "newRange", rangeText(split.After[1].GetId()))
+		}
 	case *pontoonpb.RangeMergeRequest:
 		s.say("range", rangeText(r.RangeId))
 	case *pontoonpb.RangeTransferRequest:
-		s.say("range", rangeText(r.RangeId), "to", nodeText(r.To))
+		s.say("range", rangeText(r.RangeId), "to", s.names(r.To))
 	case *pontoonpb.RangeMoveRequest:
 		if len(r.ScatterPrefix) > 0 {
 			s.add(r.ScatterPrefix, keynames.EndOf(r.ScatterPrefix))
 			break
 		}
-		s.say("range", rangeText(r.RangeId), "from", nodeText(r.From), "to", nodeText(r.To))
+		s.say("range", rangeText(r.RangeId), "from", s.names(r.From), "to", s.names(r.To))
 	case *pontoonpb.RangeCheckRequest:
 		s.say("range", rangeText(r.RangeId))
 	case *pontoonpb.SetNodeState:
 		if len(r.Labels) > 0 {
-			s.say("node", nodeText(r.Node), "labels", fmt.Sprint(r.Labels))
+			s.say("node", s.names(r.Node), "labels", fmt.Sprint(r.Labels))
 			break
 		}
-		s.say("node", nodeText(r.Node), "state", strings.TrimPrefix(r.State.String(), "NODE_"))
+		s.say("node", s.names(r.Node), "state", strings.TrimPrefix(r.State.String(), "NODE_"))
 		if r.Force {
 			s.say("force", "true")
 		}
@@ -218,18 +243,10 @@ func (s *subject) describeAdmin(req any) {
 			s.say("bestEffort", "true")
 		}
 		if len(r.Others) > 0 {
-			others := make([]string, len(r.Others))
-			for i, id := range r.Others {
-				others[i] = nodeText(id)
-			}
-			s.say("others", strings.Join(others, ","))
+			s.say("others", s.names(r.Others...))
 		}
 	case *pontoonpb.RecoveryRequest:
-		lost := make([]string, len(r.Lost))
-		for i, id := range r.Lost {
-			lost[i] = nodeText(id)
-		}
-		s.say("lost", strings.Join(lost, ","))
+		s.say("lost", s.names(r.Lost...))
 	case *pontoonpb.EndJob:
 		s.say("job", strconv.FormatUint(r.Id, 10))
 	case *pontoonpb.SettingRecord:
@@ -241,9 +258,9 @@ func (s *subject) describeAdmin(req any) {
 	case *pontoonpb.AdoptionReleaseRequest:
 		s.say("leases", strconv.Itoa(len(r.Leases)), "revoke", strconv.FormatBool(r.Revoke))
 	case *pontoonpb.NodeLogRequest:
-		s.say("node", nodeText(r.Node), "level", r.Level)
+		s.say("node", s.names(r.Node), "level", r.Level)
 	case *pontoonpb.NodeDebugRequest:
-		s.say("node", nodeText(r.Node), "part", r.Part)
+		s.say("node", s.names(r.Node), "part", r.Part)
 	case *pontoonpb.KeysRequest:
 		key, end := prefixRange(r.Prefix)
 		s.addOp(OpList, key, end)
@@ -262,7 +279,9 @@ func (s *subject) say(facts ...string) { s.facts = append(s.facts, facts...) }
 // add adds a key, or the keys of [key, end), that a request names without reading or writing it directly.
 func (s *subject) add(key, end []byte) { s.addOp("", key, end) }
 
-func (s *subject) addOp(op string, key, end []byte) { s.keys = append(s.keys, span{op, key, end}) }
+func (s *subject) addOp(op string, key, end []byte) {
+	s.keys = append(s.keys, span{op: op, key: key, end: end})
+}
 
 // addFirst adds the key of a lock or an election, or its name if it has no key yet.
 func (s *subject) addFirst(key, name []byte) {
@@ -280,14 +299,18 @@ func (s *subject) addPermission(p *authpb.Permission) {
 }
 
 func (s *subject) addPut(r *pb.PutRequest) {
-	s.addOp(OpPut, r.GetKey(), nil)
+	s.keys = append(s.keys, span{op: OpPut, key: r.GetKey(), lease: r.GetLease()})
 	if r.GetPrevKv() {
 		s.addOp(OpGet, r.Key, nil)
 	}
 }
 
-func (s *subject) addDelete(r *pb.DeleteRangeRequest) {
-	s.addOp(OpDelete, r.GetKey(), r.GetRangeEnd())
+func (s *subject) addDelete(r *pb.DeleteRangeRequest, result *pb.DeleteRangeResponse) {
+	k := span{op: OpDelete, key: r.GetKey(), end: r.GetRangeEnd()}
+	if result != nil {
+		k.deleted = &result.Deleted
+	}
+	s.keys = append(s.keys, k)
 	if r.GetPrevKv() {
 		s.addOp(OpGet, r.Key, r.RangeEnd)
 	}
@@ -309,27 +332,44 @@ func (s *subject) addTxn(r *pb.TxnRequest, result *pb.TxnResponse) {
 
 func (s *subject) addBranch(ops []*pb.RequestOp, results []*pb.ResponseOp) {
 	for i, op := range ops {
+		var result *pb.ResponseOp
+		if i < len(results) {
+			result = results[i]
+		}
 		switch o := op.GetRequest().(type) {
 		case *pb.RequestOp_RequestRange:
 			s.addOp(OpGet, o.RequestRange.GetKey(), o.RequestRange.GetRangeEnd())
 		case *pb.RequestOp_RequestPut:
 			s.addPut(o.RequestPut)
 		case *pb.RequestOp_RequestDeleteRange:
-			s.addDelete(o.RequestDeleteRange)
+			s.addDelete(o.RequestDeleteRange, result.GetResponseDeleteRange())
 		case *pb.RequestOp_RequestTxn:
-			var result *pb.TxnResponse
-			if i < len(results) {
-				result = results[i].GetResponseTxn()
-			}
-			s.addTxn(o.RequestTxn, result)
+			s.addTxn(o.RequestTxn, result.GetResponseTxn())
 		}
 	}
 }
 
-// leaseText and nodeText print ids as etcdctl does.
+// names lists nodes by their names. A node without one has its ID.
+func (s *subject) names(nodes ...uint64) string {
+	names := make([]string, len(nodes))
+	for i, id := range nodes {
+		names[i] = cmp.Or(s.nodeName(ids.NodeID(id)), memberText(id))
+	}
+	return strings.Join(names, ",")
+}
+
+// sayMember adds the subject of one of etcd's calls, whose clients know members by their IDs.
+func (s *subject) sayMember(id uint64) {
+	s.say("member", memberText(id))
+	if name := s.nodeName(ids.NodeID(id)); name != "" {
+		s.say("name", name)
+	}
+}
+
+// leaseText and memberText print ids as etcdctl does.
 func leaseText(id int64) string { return strconv.FormatUint(uint64(id), 16) }
 
-func nodeText(id uint64) string { return strconv.FormatUint(id, 16) }
+func memberText(id uint64) string { return strconv.FormatUint(id, 16) }
 
 func rangeText(id uint64) string { return strconv.FormatUint(id, 10) }
 

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -18,7 +19,7 @@ const auditTimeout = 20 * time.Second
 func (s *Service) Audit(
 	parent context.Context, r *pontoonpb.AuditRequest,
 ) (*pontoonpb.AuditResponse, error) {
-	if err := audit.CheckMethod(r.Method); err != nil {
+	if err := cmp.Or(audit.CheckMethod(r.Method), audit.CheckOp(r.Op)); err != nil {
 		return nil, status.Error(codes.InvalidArgument, "pontoon: "+err.Error())
 	}
 	wait := auditTimeout

@@ -25,6 +25,7 @@ func (n *Node) openAudit() {
 	n.audit = audit.New(audit.Config{
 		Level: c.Audit, Reads: c.AuditReads, Copy: c.AuditCopy,
 		FS: c.disk(), Dir: c.AuditDir(), Node: c.Name, ID: n.id.Node,
+		NodeName: func(id ids.NodeID) string { return n.peers.List().Node(id).Name },
 		Spare: func() int64 {
 			free, _ := n.agent.SpareBytes() // the agent is made later, but before there are records
 			return free
@@ -38,7 +39,7 @@ func (n *Node) openAudit() {
 // leaseExpired records the end of a lease that no client has revoked.
 func (n *Node) leaseExpired(id int64, at ids.Revision, err error) {
 	n.audit.Record(audit.Call{
-		Time: time.Now(), Method: audit.LeaseExpired, Request: &pb.LeaseRevokeRequest{ID: id},
+		Time: time.Now(), Method: audit.LeaseExpired, User: audit.ClusterUser, Request: &pb.LeaseRevokeRequest{ID: id},
 		Response: &pb.LeaseRevokeResponse{Header: &pb.ResponseHeader{Revision: int64(at)}}, Err: err,
 	})
 }

@@ -82,6 +82,9 @@ func auditText(t *testing.T, c *Config) string {
 		if err := json.Unmarshal([]byte(line), &r); err != nil {
 			t.Fatalf("%s: %v", line, err)
 		}
+		if r.Method == audit.LeaseExpired && r.User != audit.ClusterUser {
+			t.Errorf("a lease has expired by the user %q", r.User)
+		}
 		if r.Keys != nil {
 			fmt.Fprintln(&out, r.Method, r.Keys[0].Key)
 		} else {

@@ -25,6 +25,7 @@ import (
 type auditOptions struct {
 	cli.ViewOptions
 	prefix, since, until string
+	lease                string
 	tenant               cli.TenantFlag
 	req                  pontoonpb.AuditRequest
 }
@@ -39,7 +40,7 @@ compactions, snapshots and all denied requests. Nodes started with --audit=write
 delete, transaction and lease operation, and those with --audit-reads record the reads of some prefixes.`,
 		Example: `  pontoon audit --since 1h
   pontoon audit /registry/pods/default/web --since 1h     # or with --key
-  pontoon audit --prefix /registry/secrets/ --method DeleteRange
+  pontoon audit --prefix /registry/secrets/ --op delete   # also in transactions
   pontoon audit --by alice --since 21:30 --until 21:45 -o json`,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -68,6 +69,9 @@ delete, transaction and lease operation, and those with --audit-reads record the
 	o.tenant.Register(cmd, "show only requests for the keys of this tenant")
 	fs.StringVar(&o.req.User, "by", "", "show only requests by this user (or certificate name, if auth is disabled)")
 	fs.StringVar(&o.req.Method, "method", "", "show only requests to this method, such as Put, Txn or UserAdd")
+	fs.StringVar(&o.req.Op, "op", "", "show only requests that do this to a key, whatever their method: "+strings.Join(audit.Ops, ", "))
+	cli.Complete(cmd, "op", audit.Ops...)
+	fs.StringVar(&o.lease, "lease", "", "show only the grant, the puts and the end of the lease with this hexadecimal ID")
 	fs.StringVar(&o.since, "since", "", "start of the time window: a duration ago (1h30m, 2d) or a time (21:30, 2026-12-18 21:30)")
 	fs.StringVar(&o.until, "until", "", "end of the time window: a duration ago (1h30m, 2d) or a time (21:30, 2026-12-18 21:30)")
 	fs.Int64Var(&o.req.Limit, "limit", 1000, "maximum number of records to show; the newest are kept")
@@ -95,6 +99,14 @@ func (o *auditOptions) read(args []string, now time.Time) (err error) {
 	}
 	if err := audit.CheckMethod(o.req.Method); err != nil {
 		return fmt.Errorf("--method: %w", err)
+	}
+	if err := audit.CheckOp(o.req.Op); err != nil {
+		return fmt.Errorf("--op: %w", err)
+	}
+	if o.lease != "" {
+		if o.req.Lease, err = parseLeaseID(o.lease); err != nil {
+			return err
+		}
 	}
 	if o.req.Limit < 1 {
 		return errors.New("invalid --limit: expected a positive number")
@@ -203,6 +215,12 @@ func whatText(r *audit.Record) string {
 		}
 		if k.Bytes > 0 {
 			text += fmt.Sprintf("… (%d bytes)", k.Bytes)
+		}
+		if k.Lease != "" {
+			text += " (lease " + k.Lease + ")"
+		}
+		if k.Deleted != nil {
+			text += fmt.Sprintf(" (%d deleted)", *k.Deleted)
 		}
 		parts = append(parts, text)
 	}
