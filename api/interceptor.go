@@ -11,6 +11,8 @@ import (
 	"github.com/pontoon-kv/pontoon/api/connlimit"
 	"github.com/pontoon-kv/pontoon/api/guard"
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/internal/text/nodenames"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
@@ -120,7 +122,23 @@ func (in *interceptor) serve(
 	if in.svc.cluster.Learner() && !learnerServes(method, t.full) && in.svc.stillLearner(ctx) {
 		return nil, rpctypes.ErrGRPCNotSupportedForLearner
 	}
-	return in.svc.serveTranslated(ctx, method, m.rule, &t, handler)
+	resp, err = in.svc.serveTranslated(ctx, method, m.rule, &t, handler)
+	return resp, in.svc.withNodeNames(ctx, err)
+}
+
+// withNodeNames returns an error with the names of nodes instead of their IDs.
+func (svc *Services) withNodeNames(ctx context.Context, err error) error {
+	if err == nil {
+		return nil
+	}
+	st := status.Convert(err)
+	named := nodenames.Replace(st.Message(), func(id ids.NodeID) string { return svc.admin.NodeName(ctx, id) })
+	if named == st.Message() {
+		return err
+	}
+	renamed := st.Proto()
+	renamed.Message = named
+	return status.ErrorProto(renamed)
 }
 
 func (in *interceptor) stream(

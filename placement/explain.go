@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/text/nodenames"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -196,6 +197,16 @@ func stepToProto(s balancer.Step) *pontoonpb.PlanStep {
 	}
 }
 
+// withNodeNames returns a text with the names of nodes instead of their IDs. Neither mutex may be held.
+func (s *Service) withNodeNames(text string) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return nodenames.Replace(text, func(id ids.NodeID) string {
+		n, _ := s.mu.catalog.Node(id)
+		return n.Name
+	})
+}
+
 // describeNodes adds the nodes, the jobs and the steps in flight to a reply.
 func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 	now := s.cfg.Clock.Now()
@@ -209,7 +220,7 @@ func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 		}
 	}
 	if len(out.Unfinished) > 0 {
-		out.UnfinishedWhy = s.whyUnfinished()
+		out.UnfinishedWhy = s.withNodeNames(s.whyUnfinished())
 	}
 	out.AuditCopied = s.retirement.copiedNodes(s.cfg.Clock.Now())
 	byNode := map[ids.NodeID]*pontoonpb.NodeStanding{}

@@ -2,6 +2,7 @@ package placement
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -175,6 +176,9 @@ func (s *Service) runStep(ctx context.Context, sent steplog.Done, began time.Dur
 			st.note(now, step.Kind == balancer.Split, changed...)
 		}
 		st.executed(began, step)
+	}
+	if err != nil { // the plan shows it as the reason for the backoff
+		err = errors.New(s.withNodeNames(causeOf(err)))
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -161,7 +161,7 @@ func (s *Service) nodeTransactions(
 	held, silent := s.deps.Locks.Held(ctx, lockedSince)
 	if silent > 0 {
 		out.Errors = append(out.Errors, fmt.Sprintf("node %s has no information about %d of the ranges that it leads",
-			s.nodeName(ctx, s.deps.Node), silent))
+			s.NodeName(ctx, s.deps.Node), silent))
 	}
 	slices.SortFunc(held, func(a, b rangegroup.Held) int { return cmp.Compare(b.Age, a.Age) })
 	for i := range held[:min(len(held), rowsOf(r))] {

@@ -137,7 +137,7 @@ func (s *Service) removeOdd(ctx context.Context, resp *pontoonpb.RangeCheckRespo
 		return strings.Join(append(said, "no hash has a majority: find the node with disk or memory faults, and move its replica away (pontoon range move)"), "; ")
 	}
 	for _, r := range odd {
-		name := s.nodeName(ctx, ids.NodeID(r.Node))
+		name := s.NodeName(ctx, ids.NodeID(r.Node))
 		if err := s.replace(ctx, d, r); err != nil {
 			said = append(said, fmt.Sprintf("replica %d on node %s is fenced, but not removed yet: %v", r.Replica, name, err))
 		} else {

@@ -66,7 +66,7 @@ func (s *Service) Overview(
 	return resp, nil
 }
 
-// nameIn returns a node's name from an overview. Unlike nodeName, it works on a node that has never reached a quorum.
+// nameIn returns a node's name from an overview. Unlike NodeName, it works on a node that has never reached a quorum.
 func nameIn(o *pontoonpb.OverviewResponse, node ids.NodeID) string {
 	for _, n := range o.Nodes {
 		if r := n.GetStanding().GetNode(); r.GetId() == uint64(node) && r.GetName() != "" {

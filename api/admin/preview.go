@@ -55,14 +55,14 @@ func sayMerge(resp *pontoonpb.RangeChangeResponse, preview bool) {
 func (s *Service) sayTransfer(ctx context.Context, resp *pontoonpb.RangeChangeResponse, to ids.NodeID) {
 	d := wire.DescriptorFromProto(resp.Before[0])
 	infos, _ := s.describe(ctx, descs{d}, false)
-	name := s.nodeName(ctx, to)
+	name := s.NodeName(ctx, to)
 	switch leader := ids.NodeID(infos[0].Leader); leader {
 	case to:
 		say(resp, "%s already leads range %d.", name, d.ID)
 	case 0:
 		say(resp, "%s will lead range %d, which has no leader.", name, d.ID)
 	default:
-		say(resp, "%s will lead range %d instead of %s.", name, d.ID, s.nodeName(ctx, leader))
+		say(resp, "%s will lead range %d instead of %s.", name, d.ID, s.NodeName(ctx, leader))
 	}
 }
 
@@ -80,7 +80,7 @@ func (s *Service) sayMove(
 		return
 	}
 	say(resp, "The replica of range %d on %s will move to %s.", r.RangeId,
-		s.nodeName(ctx, ids.NodeID(r.From)), s.nodeName(ctx, ids.NodeID(r.To)))
+		s.NodeName(ctx, ids.NodeID(r.From)), s.NodeName(ctx, ids.NodeID(r.To)))
 	say(resp, "Failures tolerated by the range: %s now, %s afterwards.", s.spareText(resp.Before[0]),
 		s.spareText(resp.After[0]))
 }

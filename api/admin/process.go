@@ -68,7 +68,7 @@ func (s *Service) askOne(
 	case router.IsStatus(r.err) && r.err != nil:
 		return nil, r.err
 	case r.err != nil:
-		name, why := s.nodeName(ctx, node), whyNoAnswer(r.err)
+		name, why := s.NodeName(ctx, node), whyNoAnswer(r.err)
 		return nil, status.Errorf(codes.Unavailable, "pontoon: node %s %s", name, why)
 	case r.resp.Refused != "":
 		return nil, status.Error(codes.FailedPrecondition, "pontoon: "+r.resp.Refused)

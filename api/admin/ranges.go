@@ -150,7 +150,7 @@ func (s *Service) unanswered(ctx context.Context, failed map[ids.NodeID]error) (
 		silent[ids.NodeID(n.GetNode().GetId())] = time.Duration(n.GetSilentMs()) * time.Millisecond
 	}
 	for node, err := range failed {
-		line := fmt.Sprintf("node %s %s", s.nodeName(ctx, node), whyNoAnswer(err))
+		line := fmt.Sprintf("node %s %s", s.NodeName(ctx, node), whyNoAnswer(err))
 		if d := silent[node].Round(time.Second); d > 0 {
 			line += fmt.Sprintf(", last seen %v ago", d)
 		}
@@ -160,8 +160,8 @@ func (s *Service) unanswered(ctx context.Context, failed map[ids.NodeID]error) (
 	return lines
 }
 
-// nodeName returns the name of a node, or its id if it has no name.
-func (s *Service) nodeName(ctx context.Context, node ids.NodeID) string {
+// NodeName returns the name of a node, or its id if it has no name.
+func (s *Service) NodeName(ctx context.Context, node ids.NodeID) string {
 	members, _ := s.deps.Cluster.Members(ctx, false) // served from memory, without a quorum
 	for _, m := range members {
 		if m.ID == node && m.Name != "" {
