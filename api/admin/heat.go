@@ -44,8 +44,7 @@ func (s *Service) Heat(
 	nodes, failed := s.askHeat(parent, members, r)
 	out := heat.Merge(r, nodes)
 	if r.Prefixes > 0 {
-		busiest := heat.Busiest(out, heat.Prefix(heat.Keys(r)), 0)
-		out = &pontoonpb.HeatResponse{Prefixes: busiest[:min(len(busiest), int(r.Prefixes))]}
+		out = &pontoonpb.HeatResponse{Prefixes: heat.Busiest(out, heat.Prefix(heat.Keys(r)), 0, int(r.Prefixes))}
 	} else {
 		s.describeRows(parent, r, out.Rows)
 	}

@@ -106,7 +106,7 @@ type busyPrefixes struct {
 
 func (b *busyPrefixes) Warnings() []string { return b.Errors }
 
-// busiest returns the first prefixes of heat.Busiest, as they are printed.
+// busiest returns the prefixes of heat.Busiest, as they are printed.
 func busiest(resp *pontoonpb.HeatResponse, by, within string, depth, most int) *busyPrefixes {
 	out := &busyPrefixes{By: by, Prefixes: []busyPrefix{}, Errors: resp.Errors}
 	n := len(resp.Columns)
@@ -117,8 +117,7 @@ func busiest(resp *pontoonpb.HeatResponse, by, within string, depth, most int) *
 	if heat.KnownSeconds(resp) == 0 {
 		out.Errors = append(out.Errors, noHeat)
 	}
-	all := heat.Busiest(resp, within, depth)
-	for _, p := range all[:min(most, len(all))] {
+	for _, p := range heat.Busiest(resp, within, depth, most) {
 		view := busyPrefix{
 			Prefix: string(p.Prefix), PerSecond: p.PerSecond, Share: p.Share, Peak: p.PeakPerSecond, PeakAt: time.Unix(p.PeakUnix, 0),
 		}

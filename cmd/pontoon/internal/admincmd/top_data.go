@@ -212,6 +212,9 @@ func topRanges(ctx context.Context, a *cli.Conn, d *topData, filter string) ([][
 	return rows, nil
 }
 
+// topPrefixRows is about as many prefixes as fit on a screen. The load of others counts for the longest of these.
+const topPrefixRows = 20
+
 // heatFor is the time over which the load of prefixes is measured. Nodes count it by the minute.
 const heatFor = 5 * time.Minute
 
@@ -226,6 +229,10 @@ func topPrefixes(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([
 		what string
 		heat [4]float64
 	}
+	limit := topPrefixRows
+	if filter != "" { // it may name any prefix
+		limit = heat.PrefixRows
+	}
 	found := map[string]*row{}
 	for i, kind := range kinds {
 		resp, err := a.Heat(ctx, &pontoonpb.HeatRequest{
@@ -234,7 +241,7 @@ func topPrefixes(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([
 		if err != nil {
 			return nil, err
 		}
-		for _, p := range busiest(resp, "", "", 0, heat.PrefixRows).Prefixes {
+		for _, p := range busiest(resp, "", "", 0, limit).Prefixes {
 			what := strconv.Quote(p.Prefix)
 			if !matches(filter, what) {
 				continue
