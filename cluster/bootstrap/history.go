@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cluster/membership"
+	"github.com/pontoon-kv/pontoon/internal/text/flagerr"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
@@ -42,6 +43,8 @@ type History struct {
 	Auth etcdfile.Auth `json:"auth,omitzero"`
 	// Settings are cluster settings, such as quotas. The first start passes them to the placement group.
 	Settings map[string][]byte `json:"settings,omitempty"`
+	// Flags has a hash of each flag that the cluster ID or the layout covers. Releases before 0.10.0 did not store it.
+	Flags map[string]string `json:"flags,omitempty"`
 	// Inherited is nil if the flags of the first start describe the cluster.
 	Inherited *Inheritance `json:"inherited,omitempty"`
 }
@@ -193,15 +196,36 @@ func (h *History) initPlacement(e *storage.Engine, pb placement.Bootstrap) error
 
 // Check fails unless p is the cluster for which the history was imported. h may be nil.
 func (h *History) Check(c *Config, p *Plan) error {
-	if h != nil && (h.ClusterID != p.ClusterID || h.Layout != p.Layout) {
-		return c.ImportMismatch()
+	if h == nil || h.ClusterID == p.ClusterID && h.Layout == p.Layout {
+		return nil
 	}
-	return nil
+	now := c.flagHashes()
+	for _, flag := range slices.Sorted(maps.Keys(h.Flags)) {
+		if h.Flags[flag] != now[flag] {
+			return flagerr.Invalid(flag, "%s has an import for another cluster, because `pontoon import` had another value", c.DataDir).
+				Fix("start with that value, or remove the directory and import again with this one")
+		}
+	}
+	return c.ImportMismatch()
+}
+
+// flagHashes returns the value of History.Flags. They are hashes, because the token is a secret and the splits are keys.
+func (c *Config) flagHashes() map[string]string {
+	var urls []string
+	for _, m := range c.InitialCluster {
+		urls = append(urls, m.PeerURLs...)
+	}
+	slices.Sort(urls)
+	hash := func(value any) string { return fmt.Sprintf("%x", sha1.Sum(fmt.Append(nil, value))) }
+	return map[string]string{
+		"initial-cluster": hash(urls), "initial-cluster-token": hash(c.Token), "initial-splits": hash(c.Splits), "replicas": hash(c.Replicas),
+	}
 }
 
 // Finish completes the record of an import whose ranges were placed by p, and returns the final plan.
 func (h *History) Finish(c *Config, p *Plan) (*Plan, error) {
 	h.Layout = p.Layout | h.layoutMarks()
+	h.Flags = c.flagHashes()
 	final, err := NewPlan(c, h)
 	if err == nil {
 		h.ClusterID = final.ClusterID

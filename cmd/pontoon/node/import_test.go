@@ -82,7 +82,12 @@ func TestImportThenStart(t *testing.T) {
 		wantError(t, err, "already has data")
 		good := *m.cfg
 		m.cfg.InitialClusterToken = "another"
-		wantError(t, m.startError(), "has an import for another cluster")
+		if err := m.startError(); err == nil || !strings.Contains(err.Error(), "--initial-cluster-token") || strings.Count(err.Error(), "--") != 1 {
+			t.Errorf("got %v, want an error that names only the token", err)
+		}
+		*m.cfg = good
+		m.cfg.InitialSplits = [][]byte{[]byte("m")}
+		wantError(t, m.startError(), "--initial-splits: data has an import for another cluster")
 		*m.cfg = good
 		m.cfg.InitialCluster, m.cfg.Join = nil, []string{"10.0.0.9:2380"}
 		wantError(t, m.startError(), "has an import for another cluster")
@@ -216,7 +221,7 @@ func TestImportWithoutUsers(t *testing.T) {
 	defer e.Close()
 	const want = `{"id":"KAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=","revision":40,"floor":0,"cuts":null,` +
 		`"cluster_id":8243438723418239936}`
-	term := regexp.MustCompile(`"term":\d+,`) // earlier releases ignore it
+	term := regexp.MustCompile(`"term":\d+,|,"flags":\{.*?\}`) // earlier releases ignore these
 	if v, _, err := e.GetNodeValue(bootstrap.HistoryName); err != nil || term.ReplaceAllString(string(v), "") != want {
 		t.Errorf("%s: %v", v, err)
 	}

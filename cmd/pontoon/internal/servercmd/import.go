@@ -219,6 +219,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 	if err != nil {
 		return interrupted(ctx, err)
 	}
+	omitted = append(omitted, "manual splits and pins of a Pontoon cluster: pass --initial-splits, or run pontoon range split")
 	if err := o.cfg.CheckNotExcluded(from.Header().Settings); err != nil {
 		return err
 	}
