@@ -127,8 +127,12 @@ func (r *run) examine(ctx context.Context, atRisk []*Range) (open map[ids.Attemp
 			return nil, r.refusePartial("range %d may have run on an old copy of a disk, and may lack its part of any transaction", g.ID)
 		}
 		if proof := all.Proofs[g.ID]; all.Mark > proof {
+			witness := fmt.Sprintf("range %d", all.Marked)
+			if all.Marked == g.ID {
+				witness = "the log of a surviving replica"
+			}
 			return nil, r.refusePartial("range %d is complete only up to revision %d, and may lack its part of a transaction "+
-				"that range %d has at up to revision %d", g.ID, proof, all.Marked, all.Mark)
+				"that %s has at up to revision %d", g.ID, proof, witness, all.Mark)
 		}
 	}
 	open = map[ids.Attempt]bool{}
