@@ -142,7 +142,7 @@ func TestNodeNames(t *testing.T) {
 func TestTransport(t *testing.T) {
 	addr := newFakeCluster().serve(t)
 	got := runLine(t, "node list --insecure-transport=false --command-timeout=500ms", addr)
-	if !strings.Contains(got, "tls: first record does not look like a TLS handshake") {
+	if !strings.Contains(got, "the node does not use TLS") {
 		t.Error(got)
 	}
 }

@@ -179,10 +179,15 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 	cli, err := Dial(cfg, o.cluster)
 	switch {
 	case err != nil && cfg.Username != "":
-		reason := Plain(reasonOf(ctx, cfg, err))
+		cause := reasonOf(ctx, cfg, err)
+		reason := Plain(cause)
 		unserved := strings.Contains(reason, noAnswer) || reason == rpctypes.ErrNoLeader.Error()
 		if unserved {
 			reason += "; " + loginNeedsQuorum
+		} else if status.Code(cause) == codes.Unavailable {
+			if err := whyTLSFails(ctx, cfg.Endpoints, cfg.TLS); err != nil {
+				return err
+			}
 		}
 		err = fmt.Errorf("%s: %s", strings.Join(o.Endpoints, ","), o.Login.remedy(reason))
 		if unserved || strings.HasPrefix(reason, unreachable) {

@@ -70,10 +70,14 @@ func (e *StartingError) Error() string {
 		"run pontoon range recover on that node with --endpoints unix://DATA-DIR/%s", e.Endpoint, e.Problem, node.OwnerSocketName)
 }
 
-// whyUnanswered returns an error with the remedy if a command got no connection because a node is starting, or else nil.
+// whyUnanswered returns an error with the remedy if a command got no connection because of TLS, or because a node is
+// starting. Otherwise it returns nil.
 func (a startingAdmin) whyUnanswered(ctx context.Context) error {
 	if a.conn.GetState() == connectivity.Ready {
 		return nil
+	}
+	if err := whyTLSFails(ctx, a.endpoints, a.tls); err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, startingProbeTimeout)
 	defer cancel()
