@@ -80,3 +80,25 @@ func TestOutputFileFlags(t *testing.T) {
 		}
 	}
 }
+
+func TestLimitIsAlsoN(t *testing.T) {
+	for _, c := range leafCommands(newRootCommand()) {
+		if limit := c.Flags().Lookup("limit"); limit != nil && limit.Shorthand != "n" {
+			t.Errorf("%s: --limit lacks the shorthand -n", c.CommandPath())
+		}
+	}
+}
+
+func TestKeysAreNotCompletedWithFiles(t *testing.T) {
+	for line, files := range map[string]bool{
+		"keys ls": false, "keys du": false, "keys dump": false, "keys rm": false, "keys undo": false, "keys load": false,
+		"audit --prefix": false, "top prefixes --prefix": false, "snapshot save --namespace": false, "adopt start a --as": false,
+		"keys load /a/": true, "backup restore": true, "keys dump /a/ --out": true,
+	} {
+		var out strings.Builder
+		run(slices.Concat([]string{cobra.ShellCompRequestCmd}, strings.Fields(line), []string{""}), strings.NewReader(""), &out, &out)
+		if offered := strings.Contains(out.String(), "ShellCompDirectiveDefault"); offered != files {
+			t.Errorf("%s: files are offered: %v; want %v", line, offered, files)
+		}
+	}
+}

@@ -36,12 +36,13 @@ func (o *activityOptions) command(
 		})
 	}
 	o.Register(cmd)
-	cmd.Flags().Uint32Var(&o.limit, "limit", 20, "maximum number of entries to show, up to 1000")
+	cmd.Flags().Uint32VarP(&o.limit, "limit", "n", 20, "maximum number of entries to show, up to 1000")
 	return cmd
 }
 
 func newSlowCommand() *cobra.Command {
-	return new(activityOptions).command(&cobra.Command{
+	var since time.Time
+	cmd := new(activityOptions).command(&cobra.Command{
 		Use:   "slow",
 		Short: "List recent slow requests with a latency breakdown",
 		Long: `List recent requests that took longer than their node's --warning-unary-request-duration, newest first.
@@ -49,8 +50,12 @@ Each request is followed by its phases, with the range and node that accounted f
 		Example: "  pontoon debug slow\n  pontoon debug slow -o wide           # include client addresses",
 	}, func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error) {
 		resp, err := a.Slow(ctx, r)
-		return newSlowView(a, resp), err
+		v := newSlowView(a, resp)
+		v.Requests = slices.DeleteFunc(v.Requests, func(r slowRequest) bool { return r.Time.Before(since) })
+		return v, err
 	})
+	cli.RegisterSince(cmd, &since)
+	return cmd
 }
 
 func newWatchersCommand() *cobra.Command {

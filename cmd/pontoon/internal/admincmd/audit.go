@@ -74,7 +74,7 @@ delete, transaction and lease operation, and those with --audit-reads record the
 	fs.StringVar(&o.lease, "lease", "", "show only the grant, the puts and the end of the lease with this hexadecimal ID")
 	fs.StringVar(&o.since, "since", "", "start of the time window: a duration ago (1h30m, 2d) or a time (21:30, 2026-12-18 21:30)")
 	fs.StringVar(&o.until, "until", "", "end of the time window: a duration ago (1h30m, 2d) or a time (21:30, 2026-12-18 21:30)")
-	fs.Int64Var(&o.req.Limit, "limit", 1000, "maximum number of records to show; the newest are kept")
+	fs.Int64VarP(&o.req.Limit, "limit", "n", 1000, "maximum number of records to show; the newest are kept")
 	return cmd
 }
 

@@ -331,14 +331,18 @@ func (p *page) problem(name string, found *pontoonpb.Problem) {
 
 // newClusterEventsCommand lists the events that the placement leader has recorded.
 func newClusterEventsCommand() *cobra.Command {
-	var o cli.ViewOptions
+	var (
+		o     cli.ViewOptions
+		since time.Time
+		limit uint
+	)
 	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "List recent cluster events",
 		Long: `List the cluster events of the last 14 days: problems raised and cleared, nodes that restarted, joined or
 left, jobs, recoveries, and paused schedulers. For changes made by clients, use pontoon audit. For moves of ranges,
 use pontoon balance plan.`,
-		Example:           "  pontoon cluster events\n  pontoon cluster events -o json",
+		Example:           "  pontoon cluster events\n  pontoon cluster events --since 1h -o json",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -353,7 +357,11 @@ use pontoon balance plan.`,
 				slices.SortStableFunc(resp.Events, func(x, y *pontoonpb.Event) int {
 					return cmp.Compare(x.TimeUnixMs, y.TimeUnixMs)
 				})
-				for _, e := range resp.Events {
+				events := slices.DeleteFunc(resp.Events, func(e *pontoonpb.Event) bool { return time.UnixMilli(e.TimeUnixMs).Before(since) })
+				if limit > 0 && uint(len(events)) > limit {
+					events = events[uint(len(events))-limit:]
+				}
+				for _, e := range events {
 					v := eventView{
 						Time:  time.UnixMilli(e.TimeUnixMs).UTC(),
 						Kind:  e.Kind,
@@ -370,6 +378,8 @@ use pontoon balance plan.`,
 		},
 	}
 	o.Register(cmd)
+	cli.RegisterSince(cmd, &since)
+	cmd.Flags().UintVarP(&limit, "limit", "n", 0, "maximum number of events to list; the newest are kept (0: all)")
 	return cmd
 }
 

@@ -3,6 +3,7 @@ package admincmd
 import (
 	"context"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -243,5 +244,20 @@ func TestTopLoop(t *testing.T) {
 	keys <- 'q'
 	if err := <-done; err != nil {
 		t.Error(err)
+	}
+}
+
+func TestEventsSinceAndLimit(t *testing.T) {
+	c := newNewerCluster()
+	addr := c.serveAs(t, c)
+	events := func(flags string) []string {
+		return regexp.MustCompile(`"text": .*`).FindAllString(runLine(t, "cluster events -o json "+flags, addr), -1)
+	}
+	all := events("--since 2001-01-01")
+	if newest := events("-n 1"); len(all) < 2 || !slices.Equal(newest, all[len(all)-1:]) {
+		t.Errorf("-n 1 lists %q of %q", newest, all)
+	}
+	if none := events("--since 2999-01-01"); len(none) > 0 {
+		t.Errorf("these events are in the future: %q", none)
 	}
 }

@@ -46,7 +46,7 @@ func newBackupListCommand() *cobra.Command {
 		},
 	}
 	o.RegisterOutput(cmd)
-	cmd.Flags().IntVar(&limit, "limit", 20, "maximum number of backups to list; the newest are kept (0: all)")
+	cmd.Flags().IntVarP(&limit, "limit", "n", 20, "maximum number of backups to list; the newest are kept (0: all)")
 	cmd.Flags().StringVar(&identity, "identity", "", "path to the age identity file, to show which keys an incomplete backup lacks")
 	return cmd
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
@@ -21,6 +22,28 @@ const completeWithin = 2 * time.Second
 // NoFile keeps shells from completing file names where no file is expected.
 func NoFile(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 	return nil, cobra.ShellCompDirectiveNoFileComp
+}
+
+// notFiles are the flags whose values are keys or names in every command.
+var notFiles = []string{"prefix", "namespace", "as", "exclude", "rename-from", "from", "to", "tenant", "for-user"}
+
+// offerNoFilesForKeys keeps shells from completing keys with file names, in a command and its subcommands.
+func offerNoFilesForKeys(cmd *cobra.Command) {
+	for _, flag := range notFiles {
+		_ = cmd.RegisterFlagCompletionFunc(flag, NoFile) // it fails if the command lacks the flag, or completes it itself
+	}
+	if cmd.ValidArgsFunction == nil && strings.Contains(cmd.Use, "PREFIX") {
+		params := strings.Fields(cmd.Use)[1:]
+		cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, begun string) ([]string, cobra.ShellCompDirective) {
+			if n := len(args); n < len(params) && (params[n] == "FILE" || params[n] == "LOCATION") {
+				return nil, cobra.ShellCompDirectiveDefault
+			}
+			return NoFile(cmd, args, begun)
+		}
+	}
+	for _, sub := range cmd.Commands() {
+		offerNoFilesForKeys(sub)
+	}
 }
 
 // Complete lists the values of a flag for completion.

@@ -41,6 +41,7 @@ replicated by its own Raft group. etcd clients (etcdctl, clientv3, kube-apiserve
 	groupCommands(root)
 	useDecimalFlags(root)
 	markPreviews(root)
+	offerNoFilesForKeys(root)
 	return root
 }
 

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 	_ "time/tzdata" // without zone files, as in the container image, Go silently ignores TZ
+
+	"github.com/spf13/cobra"
 )
 
 // TimeLayout has an offset rather than a zone's abbreviation, which is ambiguous. ParseMoment reads it back.
@@ -47,6 +49,15 @@ func ParseMoment(text string, now time.Time) (time.Time, error) {
 	}
 	return time.Time{}, fmt.Errorf("invalid time %q: expected 21:30, 2026-12-18, 2026-12-18 21:30, 2026-12-18T21:30:00Z, "+
 		"or a duration ago, such as 1h30m or 2d", text)
+}
+
+// RegisterSince adds --since to a command that lists what has happened. The time stays zero without the flag.
+func RegisterSince(cmd *cobra.Command, since *time.Time) {
+	cmd.Flags().Func("since", "start of the time window: a duration ago (1h30m, 2d) or a `time` (21:30, 2026-12-18 21:30)",
+		func(text string) (err error) {
+			*since, err = ParseMoment(text, time.Now())
+			return err
+		})
 }
 
 // parseDays is time.ParseDuration for durations that are not negative and may begin with days: 2d, 1d12h.
