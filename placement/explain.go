@@ -254,6 +254,9 @@ func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 	for id, r := range s.reports.nodes {
 		if st := byNode[id]; st != nil {
 			st.Version = r.report.GetVersion()
+			st.UsedCpus = r.report.GetUsedCpus()
+			st.ResponseUs = s.reports.fitness.response[id].Microseconds()
+			st.Slow = s.reports.fitness.slow(id)
 		}
 	}
 	for id, d := range s.reports.doing {

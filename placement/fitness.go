@@ -38,6 +38,7 @@ type fitness struct {
 	unfit    map[ids.NodeID]string                  // see balancer.Node.Unfit
 	remote   map[ids.NodeID]bool                    // see remoteNodes
 	short    map[ids.NodeID]string                  // nodes that are low on disk space, and how low
+	response map[ids.NodeID]time.Duration           // see responseTimes
 	baseline diskBaseline
 	// probe asks all nodes to measure their disks, because one looks slow. A node without leaders may have no I/O of
 	// its own, and would then neither serve as a comparison nor show that it is still slow.
@@ -167,6 +168,7 @@ func (f *fitness) judgeSpeed(now time.Duration, live map[ids.NodeID]*nodeReport)
 	}
 	m := measure(live, &f.baseline)
 	m.hasty, f.probe = after == 0, false
+	f.response = maps.Clone(m.response.of)
 	f.discountDistance(m)
 	for _, n := range slices.Sorted(maps.Keys(live)) {
 		s, found := f.slowness[n], symptom{}

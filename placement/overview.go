@@ -241,6 +241,7 @@ func (s *Service) fillState(out *overview.State, nodes []catalog.Node) {
 		more.Lag = st.fitness.lag(n.ID)
 		if r := st.nodes[n.ID]; r != nil {
 			more.Report, more.Slow = r.report, st.fitness.slow(n.ID)
+			more.Response = st.fitness.response[n.ID]
 		}
 		if first, ok := st.seen.leaving[n.ID]; ok {
 			more.Had, more.LeavingFor = first.replicas, now-first.at

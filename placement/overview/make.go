@@ -71,6 +71,7 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 			CapacityBytes: n.CapacityBytes, FreeBytes: n.FreeBytes, Replicas: uint32(h.replicas),
 			Leaders: uint32(h.leaders),
 			Bytes:   h.bytes, Writes: h.writes, Reads: h.reads,
+			UsedCpus: more.Report.GetUsedCpus(), ResponseUs: more.Response.Microseconds(), Slow: more.Slow,
 		},
 		Version: more.Report.GetVersion(), Rates: more.Report.GetRates(), Full: more.Report.GetFull(),
 		UsedBytes: more.Report.GetDataBytes(), NearlyFull: s.nearlyFull(i),

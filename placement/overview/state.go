@@ -64,6 +64,8 @@ type Node struct {
 	Lag    string                // in what way it has just responded slowly; empty: it has not
 	Report *pontoonpb.NodeReport // the last one; nil: none
 	Slow   string                // in what way the node is slow; empty: it is not
+	// Response is how long the node takes to respond, as most other nodes measure it. 0 means unknown.
+	Response time.Duration
 	// For a leaving node, Had is its number of replicas when placement first saw it leaving, and LeavingFor is the time
 	// since then. 0 means unknown.
 	Had        int

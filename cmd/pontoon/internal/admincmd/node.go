@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -39,8 +40,10 @@ const nodeArg = "a node name or ID (see pontoon node list)"
 func newNodeListCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
-		Use:               "list",
-		Short:             "List nodes with their state, leaders, replicas, disk usage and load",
+		Use:   "list",
+		Short: "List nodes with their state, leaders, replicas, disk usage and load",
+		Long: `List nodes with their state, leaders, replicas, disk usage and load. A CPU of 100% is the time of one CPU. LATENCY is
+how long the node takes to respond to most other nodes.`,
 		Example:           "  pontoon node list\n  pontoon node list --watch",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -146,6 +149,9 @@ type nodeView struct {
 	FreeBytes     uint64            `json:"freeBytes"`
 	Writes        float64           `json:"writesPerSecond"`
 	Reads         float64           `json:"readsPerSecond"`
+	CPUs          float64           `json:"usedCPUs,omitempty"`       // CPU seconds per second
+	Latency       float64           `json:"latencySeconds,omitempty"` // of its responses to other nodes
+	Slow          string            `json:"slow,omitempty"`           // why it counts as slow
 	Labels        map[string]string `json:"labels,omitempty"`
 	PeerURLs      []string          `json:"peerURLs,omitempty"`
 	ClientURLs    []string          `json:"clientURLs,omitempty"`
@@ -158,12 +164,37 @@ var nodeStates = map[pontoonpb.NodeState]string{
 
 func newNodeView(a *cli.Conn, n *pontoonpb.NodeStanding) nodeView {
 	r := n.GetNode()
-	return nodeView{
+	v := nodeView{
 		ID: fmt.Sprintf("%x", r.GetId()), Name: a.NodeName(r.GetId()), State: nodeStates[r.GetState()], Live: n.Live, SilentMillis: n.SilentMs,
-		Status:   nodestate.Of(r.GetState(), n.Live, n.Leaders),
+		CPUs: n.UsedCpus, Latency: micros(n.ResponseUs).Seconds(), Slow: n.Slow,
 		Reported: n.CapacityBytes > 0, Leaders: n.Leaders, Replicas: n.Replicas, Bytes: n.Bytes, CapacityBytes: n.CapacityBytes, FreeBytes: n.FreeBytes,
 		Writes: n.Writes, Reads: n.Reads, Labels: r.GetLabels(), PeerURLs: r.GetPeerUrls(), ClientURLs: r.GetClientUrls(),
 	}
+	v.Status = v.withSlowness(nodestate.Of(r.GetState(), n.Live, n.Leaders))
+	return v
+}
+
+// withSlowness adds to a state in words that the node is slow, if it is.
+func (n *nodeView) withSlowness(state string) string {
+	if n.Slow == "" || !n.Live {
+		return state
+	}
+	return strings.TrimPrefix(state+", slow", "up, ")
+}
+
+// cpuText returns the CPU time that the node uses, where 100% is one CPU.
+func (n *nodeView) cpuText() string {
+	if !n.Live || n.CPUs == 0 { // a placement leader of 0.9.0 does not tell
+		return "-"
+	}
+	return fmt.Sprintf("%.0f%%", 100*n.CPUs)
+}
+
+func (n *nodeView) latencyText() string {
+	if !n.Live || n.Latency == 0 {
+		return "-"
+	}
+	return humanize.Latency(time.Duration(n.Latency * float64(time.Second)))
 }
 
 // liveText says whether other nodes hear the node, or how long it has been silent.
@@ -243,15 +274,15 @@ func (l *nodeTable) Warnings() []string {
 }
 
 func (l *nodeTable) Print(w io.Writer, wide bool) error {
-	t := term.NewTable(w, wide, []string{"NODE", "STATE", "LIVE", "LEADERS", "REPLICAS", "DATA", "DISK", "WRITES/S", "READS/S"},
+	t := term.NewTable(w, wide, []string{"NODE", "STATE", "LIVE", "LEADERS", "REPLICAS", "DATA", "DISK", "WRITES/S", "READS/S", "CPU", "LATENCY"},
 		"ID", "LABELS", "CLIENTS", "PEERS")
-	t.Spare = []string{"DATA", "REPLICAS", "READS/S"}
+	t.Spare = []string{"DATA", "REPLICAS", "READS/S", "CPU", "LATENCY"}
 	for _, n := range l.Nodes {
 		if n.State == nodeStates[pontoonpb.NodeState_NODE_GONE] && !wide {
 			continue // a removed node never returns
 		}
 		t.Row(n.Name, n.Status, n.liveText(), n.told(fmt.Sprint(n.Leaders)), n.Replicas, humanize.Bytes(n.Bytes), n.diskText(),
-			n.rate(n.Writes), n.rate(n.Reads),
+			n.rate(n.Writes), n.rate(n.Reads), n.cpuText(), n.latencyText(),
 			n.ID, n.labelText(), cli.OrNone(strings.Join(n.ClientURLs, ",")), cli.OrNone(strings.Join(n.PeerURLs, ",")))
 	}
 	return t.End()
@@ -271,6 +302,8 @@ func (n *nodeDetail) Print(w io.Writer, wide bool) error {
 		"Ranges", fmt.Sprintf("leads %s, has %s (%s)", n.told(fmt.Sprint(n.Leaders)), humanize.Count(n.Replicas, "replica"), humanize.Bytes(n.Bytes)),
 		"Disk", n.diskText(),
 		"Load", fmt.Sprintf("%s writes/s, %s reads/s", n.rate(n.Writes), n.rate(n.Reads)),
+		"CPU", n.cpuText(),
+		"Latency", cmp.Or(n.Slow, n.latencyText()),
 		"Labels", n.labelText(),
 		"Clients", cli.OrNone(strings.Join(n.ClientURLs, ", ")),
 		"Peers", cli.OrNone(strings.Join(n.PeerURLs, ", ")))

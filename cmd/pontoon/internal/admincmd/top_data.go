@@ -273,7 +273,7 @@ func topNodes(_ context.Context, a *cli.Conn, d *topData, filter string) ([][]st
 	slices.SortStableFunc(nodes, func(x, y *pontoonpb.NodeOverview) int {
 		return cmp.Compare(load(y), load(x))
 	})
-	rows := [][]string{{"NODE", "STATE", "LEADERS", "REPLICAS", "DISK", "WRITES/S", "READS/S", "VERSION"}}
+	rows := [][]string{{"NODE", "STATE", "LEADERS", "REPLICAS", "DISK", "WRITES/S", "READS/S", "VERSION", "CPU", "LATENCY"}}
 	for _, n := range nodes {
 		v := newNodeView(a, n.GetStanding())
 		if n.GetStanding().GetNode().GetState() == pontoonpb.NodeState_NODE_GONE || !matches(filter, v.Name) {
@@ -281,8 +281,8 @@ func topNodes(_ context.Context, a *cli.Conn, d *topData, filter string) ([][]st
 		}
 		disk, _, _ := strings.Cut(v.diskText(), " of")
 		rows = append(rows, []string{
-			v.Name, n.State, v.told(fmt.Sprint(v.Leaders)), fmt.Sprint(v.Replicas), disk,
-			v.rate(v.Writes), v.rate(v.Reads), cli.OrNone(n.Version),
+			v.Name, v.withSlowness(n.State), v.told(fmt.Sprint(v.Leaders)), fmt.Sprint(v.Replicas), disk,
+			v.rate(v.Writes), v.rate(v.Reads), cli.OrNone(n.Version), v.cpuText(), v.latencyText(),
 		})
 	}
 	return rows, nil
