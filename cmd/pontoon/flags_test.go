@@ -102,3 +102,25 @@ func TestKeysAreNotCompletedWithFiles(t *testing.T) {
 		}
 	}
 }
+
+// TestResultsAreAvailableAsJSON: a command has a result unless it is listed here.
+func TestResultsAreAvailableAsJSON(t *testing.T) {
+	noResult := []string{
+		"server", "dev", "console", // run until they are stopped
+		"keys dump",                                    // prints the keys themselves
+		"context add", "context use", "context remove", // only store their arguments
+	}
+	notYet := []string{
+		"balance pause", "balance resume", "quota set", "quota remove", "backup create",
+		"node drain", "node undrain", "node decommission",
+	}
+	for _, c := range leafCommands(newRootCommand()) {
+		path := strings.TrimPrefix(c.CommandPath(), "pontoon ")
+		if slices.Contains(noResult, path) || slices.Contains(notYet, path) {
+			continue
+		}
+		if f := c.Flags().ShorthandLookup("o"); f == nil || !strings.Contains(f.Usage, "json") {
+			t.Errorf("%s lacks -o json: see cli.ViewOptions and cli.Result", path)
+		}
+	}
+}

@@ -40,6 +40,7 @@ The exit code is 3 if the timeout expires first, or if nothing moves while a sch
 					p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{History: true})
 					return wait.observe(time.Now(), p.GetHistory(), err)
 				})
+				o.Result.Set("atRest", err == nil)
 				if err == nil {
 					fmt.Fprintln(cmd.OutOrStdout(), "The cluster is at rest.")
 				}
@@ -47,7 +48,8 @@ The exit code is 3 if the timeout expires first, or if nothing moves while a sch
 			})
 		},
 	}
-	o.ConnOptions.Register(cmd.Flags()) // the command changes nothing, so it has no --yes
+	o.RegisterConnection(cmd.Flags()) // the command changes nothing, so it has no --yes
+	o.Result.Register(cmd)
 	cmd.Flags().DurationVar(&timeout, "timeout", time.Hour, "how long to wait")
 	return cmd
 }

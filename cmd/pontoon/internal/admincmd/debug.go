@@ -34,9 +34,10 @@ func newDebugCommand() *cobra.Command {
 // bundleOptions say what a bundle has, and where it goes.
 type bundleOptions struct {
 	cli.ConnOptions
-	out  string
-	dirs []string
-	yes  bool
+	out    string
+	dirs   []string
+	yes    bool
+	result cli.Result
 }
 
 func newDebugBundleCommand() *cobra.Command {
@@ -57,8 +58,9 @@ them. If auth is enabled, it requires the role pontoon:operator or root.`,
 		RunE:              func(cmd *cobra.Command, _ []string) error { return o.run(cmd) },
 	}
 	fs := cmd.Flags()
-	o.Register(fs)
+	o.RegisterConnection(fs)
 	fs.StringVar(&o.out, "out", "", "path of the archive to write (default pontoon-debug-TIME.tar.gz)")
+	o.result.Register(cmd)
 	cli.AliasFlag(cmd, "output", "out")
 	fs.Var(cli.ListValue{To: &o.dirs}, "data-dir", "data directories of stopped nodes to include")
 	fs.BoolVarP(&o.yes, "yes", "y", false, "skip the confirmation prompt")
@@ -113,6 +115,8 @@ func (o *bundleOptions) run(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
+	o.result.Set("file", o.out)
+	o.result.Set("bytes", info.Size())
 	fmt.Fprintf(cmd.OutOrStdout(), "\n%s: %s\n", o.out, humanize.Bytes(uint64(info.Size())))
 	return nil
 }

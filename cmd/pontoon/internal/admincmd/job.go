@@ -144,6 +144,8 @@ func newJobCancelCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
+				o.Result.Set("job", j.Id)
+				o.Result.Set("kind", j.Kind)
 				noun, ended := "Job", "cancelled"
 				if j.UntilUnix != 0 {
 					noun, ended = "Pin", "released"
@@ -161,7 +163,7 @@ func newJobCancelCommand() *cobra.Command {
 		},
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, false)
+	o.RegisterWithResult(cmd, false)
 	return cmd
 }
 

@@ -147,7 +147,7 @@ deleted. Stop the tenant's clients first, or they may grant new leases.`,
 			})
 		},
 	}
-	o.Register(cmd, false)
+	o.RegisterWithResult(cmd, false)
 	tenant.Register(cmd, "revoke the leases of this tenant")
 	cmd.Flags().StringVar(&user, "for-user", "", "revoke the leases that this user has granted")
 	cmd.Flags().StringVar(&namespace, "namespace", "", "revoke the leases of the namespace with this prefix")
@@ -166,6 +166,7 @@ func revokeLeases(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 		return err
 	}
 	out := cmd.OutOrStdout()
+	o.Result.Set("leases", len(all))
 	if len(all) == 0 {
 		fmt.Fprintf(out, "Nothing to revoke: %s has no leases; see pontoon tenant leases list.\n", whose)
 		return nil
@@ -187,6 +188,7 @@ func revokeLeases(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 			fail(err)
 		}
 	})
+	o.Result.Set("revoked", revoked.Load())
 	done := humanize.GroupedCount(int(revoked.Load()), "lease")
 	if err := context.Cause(ctx); err != nil {
 		return fmt.Errorf("failed after revoking %s: %w; run the command again", done, err)

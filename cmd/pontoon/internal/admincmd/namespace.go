@@ -64,7 +64,7 @@ prefix, a tenant without users, or a user that has had a namespace needs --same-
 			})
 		},
 	}
-	o.Register(cmd, false)
+	o.RegisterWithResult(cmd, false)
 	tenant.Register(cmd, "add the user to this tenant")
 	cmd.Flags().BoolVar(&sameCustomer, "same-customer", false, "confirm that the user and the prefix, with any keys, belong to one customer")
 	return cmd
@@ -91,6 +91,8 @@ func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 			sharers = append(sharers, n.GetUser())
 		}
 	}
+	o.Result.Set("user", user)
+	o.Result.Set("prefix", escapedPrefix(prefix))
 	if bytes.Equal(old, prefix) {
 		fmt.Fprintf(out, "User %s already has the namespace %q.\n", user, prefix)
 		return nil
@@ -179,6 +181,8 @@ tokens and ends its streams. It deletes no keys. If the user is deleted later, i
 				if n == nil {
 					return fmt.Errorf("user %q has no namespace; see pontoon tenant namespace list", user)
 				}
+				o.Result.Set("user", user)
+				o.Result.Set("prefix", escapedPrefix(n.GetPrefix()))
 				fmt.Fprintf(out, "User %s will use full keys, and reach all that its roles permit. Its tokens and streams will end.\n"+
 					"The keys and leases of the namespace %q will stay.\n", user, n.GetPrefix())
 				if ok, err := o.Agreed(cmd); !ok {
@@ -192,7 +196,7 @@ tokens and ends its streams. It deletes no keys. If the user is deleted later, i
 			})
 		},
 	}
-	o.Register(cmd, false)
+	o.RegisterWithResult(cmd, false)
 	return cmd
 }
 

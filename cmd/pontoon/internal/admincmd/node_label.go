@@ -47,7 +47,7 @@ The labels survive restarts. A changed --node-labels replaces them, unless it ha
 		},
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, false)
+	o.RegisterWithResult(cmd, false)
 	return cmd
 }
 
@@ -66,6 +66,8 @@ func labelNode(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a 
 	maps.Copy(then.Labels, now.Labels)
 	maps.Copy(then.Labels, changes)
 	maps.DeleteFunc(then.Labels, func(_, value string) bool { return value == "" })
+	o.Result.Set("node", now.Name)
+	o.Result.Set("labels", then.Labels)
 	out := cmd.OutOrStdout()
 	printLines(out, fmt.Sprintf("The labels of %s will be %s (currently %s).", now.Name, then.labelText(), now.labelText()))
 	printLines(out, p.Says...)

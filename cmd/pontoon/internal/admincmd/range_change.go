@@ -33,7 +33,7 @@ of the next range.`,
 		},
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, true)
+	o.RegisterWithResult(cmd, true)
 	return cmd
 }
 
@@ -45,6 +45,7 @@ func mergeRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		return err
 	}
 	left, right := resp.Before[0], resp.Before[1]
+	o.Result.Set("absorbed", right.Id)
 	printLines(out, resp.Lines...)
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
@@ -53,6 +54,7 @@ func mergeRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 	if resp, err = a.RangeMerge(ctx, req); err != nil {
 		return err
 	}
+	o.Result.Set("job", resp.Job)
 	if resp.Job == 0 || o.NoWait {
 		printLines(out, resp.Lines...)
 		return nil
@@ -103,6 +105,7 @@ func onRange(o *cli.ChangeOptions, cmd *cobra.Command, arg string, run func(cont
 		if err != nil {
 			return err
 		}
+		o.Result.Set("range", resp.GetRange().GetRange().GetId())
 		return run(ctx, a, resp.GetRange().GetRange())
 	})
 }
@@ -139,7 +142,7 @@ still moves it. pontoon job list shows the pin, and pontoon job cancel releases 
 		},
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, true)
+	o.RegisterWithResult(cmd, true)
 	pin.register(cmd)
 	cmd.Flags().StringVar(&to, "to", "", "name or ID of the node to transfer leadership to")
 	cli.CompleteBy(cmd, "to", o.NodeNames())
@@ -161,6 +164,8 @@ func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Comman
 	if err != nil {
 		return err
 	}
+	o.Result.Set("from", a.NodeName(now.Range.Leader))
+	o.Result.Set("to", a.NodeName(to))
 	if now.Range.Leader == to && (!cmd.Flags().Changed("pin") || req.PinSeconds == 0) {
 		fmt.Fprintf(out, "%s is already the leader of range %d.\n", a.NodeName(to), id)
 		return nil
@@ -239,7 +244,7 @@ says so if they would undo the move. pontoon job list shows the pin, and pontoon
 		},
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, true)
+	o.RegisterWithResult(cmd, true)
 	pin.register(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "name or ID of the node to move the replica from")
 	cmd.Flags().StringVar(&to, "to", "", "name or ID of the node to move the replica to")
@@ -256,6 +261,8 @@ type move struct {
 
 func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, m *move) error {
 	out := cmd.OutOrStdout()
+	o.Result.Set("from", a.NodeName(m.from))
+	o.Result.Set("to", a.NodeName(m.to))
 	req := &pontoonpb.RangeMoveRequest{RangeId: m.rangeID, From: m.from, To: m.to, PinSeconds: m.pinSeconds, Preview: true}
 	resp, err := a.RangeMove(ctx, req)
 	if err != nil {
@@ -269,6 +276,7 @@ func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, 
 	if resp, err = a.RangeMove(ctx, req); err != nil {
 		return err
 	}
+	o.Result.Set("job", resp.Job)
 	m.job = resp.Job
 	if o.NoWait {
 		printLines(out, resp.Lines...)

@@ -2,6 +2,7 @@ package admincmd
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -19,6 +20,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/encoding/protojson"
 )
 
 // recoverTimeout is the minimum timeout of the recovery's calls. Each is many steps on all nodes, and the
@@ -61,7 +63,7 @@ If the command is interrupted, run it again.`,
 			})
 		},
 	}
-	o.Register(cmd, false)
+	o.RegisterWithResult(cmd, false)
 	cmd.Flags().BoolVar(&req.RecreateEmpty, "recreate-empty", false,
 		"replace ranges that have no surviving replica with empty ones; their keys are lost permanently (implies --allow-partial-txns)")
 	cmd.Flags().BoolVar(&req.AllowPartialTxns, "allow-partial-txns", false,
@@ -82,6 +84,7 @@ func recoverRanges(
 	if err != nil {
 		return err
 	}
+	setRecovery(&o.Result, "plan", plan)
 	if len(plan.Ranges) == 0 && !plan.Interrupted {
 		fmt.Fprintln(out, "Every range has a quorum of reachable nodes: there is nothing to recover.")
 		printLackOfSpace(out, status)
@@ -109,6 +112,7 @@ func recoverRanges(
 	if err != nil {
 		return err
 	}
+	setRecovery(&o.Result, "recovered", done)
 	fmt.Fprintf(out, "\nRecovered %s.\n", humanize.Count(len(done.Ranges), "range"))
 	if err := printRecovered(out, done.Ranges); err != nil {
 		return err
@@ -129,6 +133,12 @@ func recoverRanges(
 	}
 	fmt.Fprintln(out, "Recovered ranges have one replica until they are repaired: see pontoon cluster status. Take a new backup.")
 	return nil
+}
+
+// setRecovery adds a report to a result, in the form that it has in the admin API.
+func setRecovery(r *cli.Result, name string, report *pontoonpb.RecoveryReport) {
+	text, _ := protojson.Marshal(report) // a message that was received is valid
+	r.Set(name, json.RawMessage(text))
 }
 
 // printLackOfSpace names the reachable nodes that cannot catch up, for which a range may lack quorum all the same.

@@ -328,7 +328,7 @@ not those of each prefix.`,
 		},
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, true)
+	o.RegisterWithResult(cmd, true)
 	tenant.Register(cmd, "use the prefix of this tenant")
 	return cmd
 }
@@ -343,6 +343,7 @@ func scatterPrefix(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	if err != nil {
 		return err
 	}
+	o.Result.Set("job", resp.Job)
 	if o.NoWait {
 		printLines(cmd.OutOrStdout(), resp.Lines...)
 		return nil
@@ -374,6 +375,8 @@ func scatterPrefix(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	if len(counts) == 0 {
 		return errors.New("failed to find the ranges of the prefix; see pontoon range list")
 	}
+	o.Result.Set("ranges", len(list.Ranges))
+	o.Result.Set("nodes", len(counts))
 	each := humanize.Count(slices.Max(counts), "replica")
 	if counts[0] < slices.Max(counts) {
 		each = fmt.Sprintf("%d to %s", counts[0], each)

@@ -67,7 +67,7 @@ integers, and generated ones are spread evenly from 1 to 7fffffffffffffff. Dupli
 		},
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, false)
+	o.RegisterWithResult(cmd, false)
 	cmd.Flags().StringVar(&named, "range", "", "ID of the range to split, or a key in it; the cluster chooses the split key")
 	cmd.Flags().BoolVar(&lease, "lease", false, "split the lease records, at lease IDs instead of keys")
 	cli.CompleteBy(cmd, "range", o.RangeIDs())
@@ -153,13 +153,16 @@ func confirmSplits(
 		return nil, err
 	}
 	created, err := splitAll(ctx, a, splits)
+	views := []map[string]any{}
 	for _, d := range created {
+		views = append(views, map[string]any{"id": d.Id, "from": ids.KeyString(d.Start), "to": cli.EndText(d)})
 		what := "keys"
 		if ids.SystemSpan.Contains(d.Start) {
 			what = "leases"
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "Range %d holds the %s from %s.\n", d.Id, what, keynames.Between(d.Start, d.End))
 	}
+	o.Result.Set("created", views)
 	return created, err
 }
 

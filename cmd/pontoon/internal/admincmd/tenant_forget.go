@@ -30,7 +30,7 @@ customer returns, use pontoon tenant create --same-customer instead.`,
 			})
 		},
 	}
-	o.Register(cmd, false)
+	o.RegisterWithResult(cmd, false)
 	return cmd
 }
 
@@ -43,6 +43,8 @@ func forgetTenant(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	if freed.Name == "" && len(freed.Prefix) == 0 {
 		return fmt.Errorf("%q is not a retired name or prefix: see pontoon tenant list --retired", name)
 	}
+	o.Result.Set("name", freed.Name)
+	o.Result.Set("prefix", escapedPrefix(freed.Prefix))
 	if freed.Name != "" {
 		fmt.Fprintf(out, "The name %s will be free. Any certificate or token that still has it will open its next user.\n", freed.Name)
 	}

@@ -38,7 +38,7 @@ With a subcommand, or if the output is not a terminal, top prints once and exits
 		Args:              cli.OnlySubcommands,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s := topScreen{view: slices.Index(topNames(), by)}
+			s := topScreen{view: slices.Index(topNames(), by), limit: topRows}
 			if s.view < 0 {
 				return &cli.UsageError{Err: fmt.Errorf("invalid --by %q: expected one of %s", by, strings.Join(topNames(), ", "))}
 			}
@@ -77,19 +77,25 @@ With a subcommand, or if the output is not a terminal, top prints once and exits
 
 // newTopViewCommand returns a command that prints one of the live views once.
 func newTopViewCommand(name, short string) *cobra.Command {
-	var o cli.ConnOptions
+	var o cli.ViewOptions
+	screen := topScreen{view: slices.Index(topNames(), name)}
 	cmd := &cobra.Command{
 		Use:               name,
 		Short:             short,
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				return printTop(ctx, a, &topScreen{view: slices.Index(topNames(), name)}, cmd.OutOrStdout())
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				d, err := getTop(ctx, a, &screen)
+				if err == nil && !o.IsTable() { // a program must not take a failure for an empty list
+					err = d.failed
+				}
+				return d, err
 			})
 		},
 	}
-	o.Register(cmd.Flags())
+	o.Register(cmd)
+	cmd.Flags().UintVarP(&screen.limit, "limit", "n", topRows, "maximum number of "+name+" to list (0: all)")
 	return cmd
 }
 
@@ -99,7 +105,8 @@ type topScreen struct {
 	filter   string
 	typing   bool // keys go into the filter
 	problems bool
-	width    int // in columns; 0: unlimited
+	width    int  // in columns; 0: unlimited
+	limit    uint // of rows; 0: all
 }
 
 // press changes the screen by a key. It returns false if the key ends the command.
@@ -185,6 +192,12 @@ func printTop(ctx context.Context, a *cli.Conn, s *topScreen, out io.Writer) err
 	if err != nil {
 		return err
 	}
+	return d.Print(out, false)
+}
+
+// Print implements cli.Answer.
+func (d *topData) Print(out io.Writer, _ bool) error {
+	out = term.Unbroken(out)
 	for _, line := range append(d.head(time.Now(), 0, 0), d.table...) {
 		if _, err := fmt.Fprintln(out, term.Printable(line)); err != nil {
 			return err

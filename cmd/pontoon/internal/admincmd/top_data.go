@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -26,6 +27,16 @@ type topData struct {
 	table    []string
 	width    int    // of the screen; 0: unlimited
 	note     string // what is missing, and why
+
+	name    string   // of the view
+	records []any    // the rows for programs; only the views without a command of their own have them
+	missing []string // nodes that did not answer, and the like
+	failed  error    // why there are no rows
+}
+
+// MarshalJSON implements json.Marshaler.
+func (d *topData) MarshalJSON() ([]byte, error) {
+	return json.Marshal(map[string]any{d.name: append([]any{}, d.records...), "errors": append([]string{}, d.missing...)})
 }
 
 // topView is one of the tables.
@@ -61,11 +72,17 @@ func getTop(ctx context.Context, a *cli.Conn, s *topScreen) (*topData, error) {
 		return nil, err
 	}
 	learnOverview(a, o)
-	d := &topData{overview: o, width: s.width, note: strings.Join(o.Errors, "; ")}
 	v := topViews[s.view]
+	d := &topData{overview: o, width: s.width, name: v.name, missing: slices.Clone(o.Errors)}
 	rows, err := v.rows(ctx, a, d, s.filter)
+	if s.limit > 0 && uint(max(len(rows)-1, 0)) > s.limit {
+		rows = rows[:s.limit+1]
+		d.records = d.records[:min(uint(len(d.records)), s.limit)]
+	}
+	d.note = strings.Join(d.missing, "; ")
 	switch {
 	case err != nil:
+		d.failed = err
 		d.note = v.name + " could not be listed: " + cli.Plain(err)
 	case len(rows) == 1 && v.name == "prefixes":
 		d.note = noHeat
@@ -256,7 +273,7 @@ func topPrefixes(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([
 		return cmp.Or(cmp.Compare(y.heat[0]+y.heat[1], x.heat[0]+x.heat[1]), cmp.Compare(x.what, y.what))
 	})
 	rows := [][]string{{"PREFIX", "WRITES/S", "READS/S", "WRITTEN/S", "EVENTS/S"}}
-	for _, r := range all[:min(topRows, len(all))] {
+	for _, r := range all {
 		rows = append(rows, []string{
 			term.Cut(r.what, 40), humanize.Rate(r.heat[0]), humanize.Rate(r.heat[1]), humanize.Bytes(uint64(r.heat[2])),
 			humanize.Rate(r.heat[3]),
@@ -279,6 +296,7 @@ func topNodes(_ context.Context, a *cli.Conn, d *topData, filter string) ([][]st
 		if n.GetStanding().GetNode().GetState() == pontoonpb.NodeState_NODE_GONE || !matches(filter, v.Name) {
 			continue
 		}
+		d.records = append(d.records, v)
 		disk, _, _ := strings.Cut(v.diskText(), " of")
 		rows = append(rows, []string{
 			v.Name, v.withSlowness(n.State), v.told(fmt.Sprint(v.Leaders)), fmt.Sprint(v.Replicas), disk,
@@ -289,7 +307,7 @@ func topNodes(_ context.Context, a *cli.Conn, d *topData, filter string) ([][]st
 }
 
 // topClients adds up the watchers and the unsent response bytes of each client.
-func topClients(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][]string, error) {
+func topClients(ctx context.Context, a *cli.Conn, d *topData, filter string) ([][]string, error) {
 	type client struct {
 		name             string
 		watchers         int
@@ -334,7 +352,11 @@ func topClients(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([]
 	})
 	rows := [][]string{{"CLIENT", "WATCHERS", "EVENTS/S", "LAG", "LISTS", "UNREAD", "FOR"}}
 	for _, c := range all {
-		if matches(filter, c.name) && len(rows) <= topRows {
+		if matches(filter, c.name) {
+			d.records = append(d.records, map[string]any{
+				"client": c.name, "watchers": c.watchers, "eventsPerSecond": c.events, "lagSeconds": c.late.Seconds(),
+				"listBytes": c.inMemory, "unreadBytes": c.unsent, "unreadSeconds": c.stalled.Seconds(),
+			})
 			rows = append(rows, []string{
 				c.name, fmt.Sprint(c.watchers), humanize.Rate(c.events), humanize.Duration(c.late),
 				humanize.Bytes(uint64(c.inMemory)),
@@ -368,10 +390,15 @@ func topUsers(ctx context.Context, a *cli.Conn, d *topData, filter string) ([][]
 	if err != nil {
 		return nil, err
 	}
-	d.note = strings.Join(slices.Concat(d.overview.Errors, resp.Errors), "; ")
+	d.missing = append(d.missing, resp.Errors...)
 	rows := [][]string{{"USER", "LARGEST SHARE", "READS/S", "WRITES/S", "BYTES/S", "REJECTED/S", "CONNS", "WATCHERS", "EVENTS/S"}}
 	for _, u := range resp.Users {
-		if matches(filter, u.User) && len(rows) <= topRows {
+		if matches(filter, u.User) {
+			d.records = append(d.records, map[string]any{
+				"user": u.User, "share": u.Share, "resource": u.Resource, "readsPerSecond": u.Reads, "writesPerSecond": u.Writes,
+				"bytesPerSecond": u.Bytes, "rejectedPerSecond": u.Rejected, "eventsPerSecond": u.Events,
+				"connections": u.Connections, "watchers": u.Watchers,
+			})
 			rows = append(rows, []string{
 				term.Cut(u.User, 34), fmt.Sprintf("%.0f%% %s", 100*u.Share, u.Resource), humanize.Rate(u.Reads), humanize.Rate(u.Writes),
 				humanize.Bytes(uint64(u.Bytes)), humanize.Rate(u.Rejected), fmt.Sprint(u.Connections), fmt.Sprint(u.Watchers),

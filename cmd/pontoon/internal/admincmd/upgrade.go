@@ -35,7 +35,7 @@ new cluster.`,
 			})
 		},
 	}
-	o.Register(cmd, false)
+	o.RegisterWithResult(cmd, false)
 	return cmd
 }
 
@@ -66,6 +66,8 @@ func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		return err
 	}
 	out, v := cmd.OutOrStdout(), newUpgradeView(a, p)
+	o.Result.Set("versions", v.Versions)
+	o.Result.Set("features", append([]string{}, v.Unfinished...))
 	switch {
 	case p.UnfinishedWhy != "":
 		if len(v.Versions) > 1 { // the reason names only the first obstacle

@@ -234,6 +234,7 @@ func (l *backupTable) Warnings() (out []string) {
 
 func newBackupPruneCommand() *cobra.Command {
 	var keep time.Duration
+	var result cli.Result
 	dryRun := false
 	cmd := &cobra.Command{
 		Use:   "prune LOCATION --keep TIME",
@@ -255,6 +256,10 @@ least an hour later. A schedule with --keep prunes automatically.`,
 			if err != nil {
 				return err
 			}
+			result.Set("applied", !dryRun)
+			result.Set("backups", len(p.Backups))
+			result.Set("files", p.Objects)
+			result.Set("bytes", p.Bytes)
 			verb := "removed"
 			if dryRun {
 				verb = "would be removed"
@@ -271,6 +276,7 @@ least an hour later. A schedule with --keep prunes automatically.`,
 	}
 	cmd.Flags().Var(cli.DaysValue{To: &keep}, "keep", "retention period: how far back a restore must remain possible, such as 30d")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be deleted without deleting anything")
+	result.Register(cmd)
 	cli.AcceptYes(cmd)
 	return cmd
 }

@@ -20,6 +20,7 @@ import (
 
 func newBackupVerifyCommand() *cobra.Command {
 	var o cli.ConnOptions
+	var result cli.Result
 	restore, identity := false, ""
 	cmd := &cobra.Command{
 		Use:   "verify LOCATION",
@@ -44,12 +45,13 @@ if the newest chain repeats versions, so that release 0.7.0 cannot restore it.`,
 			if err != nil {
 				return err
 			}
-			how, older := verifyFiles(cmd, a)
+			how, older := verifyFiles(cmd, a, &result)
 			if how == "" {
 				return older
 			}
 			if restore {
 				how, err = verifyHash(cmd, a, &o)
+				result.Set("matchesCluster", err == nil)
 			}
 			if how != "" && len(refs) > 0 {
 				recordVerified(cmd, a, refs[len(refs)-1], how)
@@ -57,7 +59,8 @@ if the newest chain repeats versions, so that release 0.7.0 cannot restore it.`,
 			return joinVerdicts(err, older)
 		},
 	}
-	o.Register(cmd.Flags())
+	o.RegisterConnection(cmd.Flags())
+	result.Register(cmd)
 	fs := cmd.Flags()
 	fs.BoolVar(&restore, "restore", false, "test-restore the latest backup and compare its hash with the cluster's")
 	fs.StringVar(&identity, "identity", "", "path to the age identity file that decrypts the backups")
@@ -85,7 +88,7 @@ func recordVerified(cmd *cobra.Command, a *archive.Archive, r archive.Ref, how s
 
 // verifyFiles reads all files. how is set if the newest chain is intact, even if the error reports older backups
 // or repeated versions.
-func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error) {
+func verifyFiles(cmd *cobra.Command, a *archive.Archive, result *cli.Result) (how string, err error) {
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 	v, err := a.Verify(cmd.Context(), func(v *archive.Verified) {
 		bar.Tell(cli.Stage{Text: humanize.Count(v.Backups, "backup") + ", " + humanize.Bytes(uint64(v.Bytes))})
@@ -94,6 +97,11 @@ func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error)
 	if err != nil {
 		return "", err
 	}
+	result.Set("backups", v.Backups)
+	result.Set("files", v.Pieces)
+	result.Set("bytes", v.Bytes)
+	result.Set("problems", len(v.Problems)+v.More)
+	result.Set("incomplete", v.Incomplete)
 	out := cmd.OutOrStdout()
 	for _, p := range v.Problems {
 		fmt.Fprintln(out, cli.OneLine(p))

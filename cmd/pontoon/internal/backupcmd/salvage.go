@@ -23,6 +23,7 @@ type salvageFlags struct {
 	out, scratch         string
 	partial, withoutAuth bool
 	verbose, rewind      bool
+	result               cli.Result
 }
 
 func newSalvageCommand() *cobra.Command {
@@ -65,6 +66,7 @@ pass --rewind for such directories.`,
 	cmd.Flags().BoolVar(&f.verbose, "verbose", false, "print the logs of the temporary nodes that read the copies")
 	cmd.Flags().BoolVar(&f.rewind, "rewind", false, "drop the writes after the newest complete revision (default: only if the DIRs are found to be from different moments)")
 	cmd.Flags().BoolP("yes", "y", false, "has no effect: the command never asks")
+	f.result.Register(cmd)
 	return cmd
 }
 
@@ -109,6 +111,10 @@ func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 		if err := writeSnapshot(f.out, s); err != nil {
 			return err
 		}
+		f.result.Set("file", f.out)
+		f.result.Set("revision", s.Revision)
+		f.result.Set("bytes", s.Size)
+		f.result.Set("rewound", survey.Rewound != nil)
 		w := cmd.OutOrStdout()
 		fmt.Fprintf(w, "\n%s: revision %d, %s\n", f.out, s.Revision, humanize.Bytes(uint64(s.Size)))
 		printContents(cmd, backup.Scope{}, s.Contents)

@@ -42,6 +42,7 @@ func newSnapshotCommand(restore *cobra.Command) *cobra.Command {
 func newSnapshotSaveCommand() *cobra.Command {
 	o := saveOptions{}
 	var rate string
+	var result cli.Result
 	cmd := &cobra.Command{
 		Use:   "save FILE",
 		Short: "Save a consistent snapshot of all keys and their history",
@@ -72,13 +73,17 @@ the same FILE within ten minutes to resume.`,
 			if err := o.save(cmd.Context()); err != nil {
 				return err
 			}
+			result.Set("file", o.path)
+			result.Set("revision", o.revision)
+			result.Set("bytes", o.size)
 			size := humanize.Bytes(uint64(o.size))
 			fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.path, o.revision, size)
 			printContents(cmd, o.scope, o.contents)
 			return nil
 		},
 	}
-	o.admin.Register(cmd.Flags())
+	o.admin.RegisterConnection(cmd.Flags())
+	result.Register(cmd)
 	cli.AcceptYes(cmd)
 	cmd.Flags().StringVar(&o.tenant, "tenant", "", "save only this tenant, with its keys as it sees them")
 	cmd.Flags().String("prefix", "", "save only the keys with this prefix, and their leases")

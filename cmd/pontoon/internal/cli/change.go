@@ -27,6 +27,7 @@ type ChangeOptions struct {
 	DryRun bool
 	NoWait bool
 	Needs  Role
+	Result Result // see RegisterWithResult
 }
 
 // Role is what a user needs for a change while auth is enabled.
@@ -52,6 +53,14 @@ func (o *ChangeOptions) RegisterWithOutput(cmd *cobra.Command, view *ViewOptions
 	o.RegisterConnection(cmd.Flags())
 	o.registerChange(cmd, false)
 	view.RegisterOutput(cmd)
+}
+
+// RegisterWithResult is Register for a command that sets the fields of o.Result.
+func (o *ChangeOptions) RegisterWithResult(cmd *cobra.Command, waits bool) {
+	o.RegisterConnection(cmd.Flags())
+	o.registerChange(cmd, waits)
+	o.Result.Set(applied, false)
+	o.Result.Register(cmd)
 }
 
 func (o *ChangeOptions) registerChange(cmd *cobra.Command, waits bool) {
@@ -81,7 +90,8 @@ func RegisterUnprompted(cmd *cobra.Command, dryRun *bool) {
 const DryRunNotice = "Dry run: nothing was changed."
 
 // Agreed asks the user to confirm the change that was just described.
-func (o *ChangeOptions) Agreed(cmd *cobra.Command) (bool, error) {
+func (o *ChangeOptions) Agreed(cmd *cobra.Command) (agreed bool, _ error) {
+	defer func() { o.Result.Set(applied, agreed) }()
 	switch {
 	case o.DryRun:
 		if err := o.mayChange(cmd.Context()); err != nil {

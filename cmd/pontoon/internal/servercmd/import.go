@@ -33,6 +33,7 @@ type importOptions struct {
 	offline bool
 	// keepMembers stores the membership with the data, as `snapshot restore` does.
 	keepMembers bool
+	result      cli.Result
 }
 
 // importFlags registers the flags of `pontoon import`, which the server has as well.
@@ -137,11 +138,13 @@ func (o *serverOptions) addImportFlags(cmd *cobra.Command) {
 	o.flags.VisitAll(func(f *pflag.Flag) { f.Hidden = f.Hidden || !slices.Contains(importHelp, f.Name) })
 	cmd.Flags().AddFlagSet(o.flags)
 	cli.AcceptYes(cmd)
+	o.imports.result.Register(cmd)
 }
 
 // importOffline imports a source without starting the node.
 func (o *serverOptions) importOffline(cmd *cobra.Command, source string, past pastOptions) error {
 	o.imports.offline = true
+	report := &o.imports.result
 	o, warnings, err := o.resolve(os.Environ())
 	if err != nil {
 		return &cli.UsageError{Err: err}
@@ -166,7 +169,7 @@ func (o *serverOptions) importOffline(cmd *cobra.Command, source string, past pa
 		p.End()
 		p = bar
 	}
-	return runImport(cmd.Context(), o, cmd.OutOrStdout(), func(s cli.Stage) { p.Tell(s) }, end)
+	return runImport(cmd.Context(), o, cmd.OutOrStdout(), report, func(s cli.Stage) { p.Tell(s) }, end)
 }
 
 // advertiseOwnEntry takes this node's peer URLs from --initial-cluster. An import does not need to listen on
@@ -190,7 +193,7 @@ func (o *serverOptions) advertiseOwnEntry() {
 
 // runImport imports the file, and prints what it has and what was not taken over. tell gets the progress, and
 // end is called after each bar.
-func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(cli.Stage), end func()) error {
+func runImport(ctx context.Context, o *serverOptions, out io.Writer, report *cli.Result, tell func(cli.Stage), end func()) error {
 	if err := o.cfg.CheckImport(); err != nil { // before the file is read, which may take long
 		return err
 	}
@@ -263,12 +266,12 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 		}
 		fmt.Fprintf(out, "%s; authentication is %s\n", text, state)
 	}
-	if notes := append(notTaken(etcd, result), omitted...); len(notes) > 0 {
-		fmt.Fprintln(out, "Not imported:")
-		for _, n := range notes {
-			fmt.Fprintln(out, "  "+n)
-		}
-	}
+	notes := append(notTaken(etcd, result), omitted...)
+	fmt.Fprintln(out, "Not imported:\n  "+strings.Join(notes, "\n  "))
+	report.Set("revision", h.Revision)
+	report.Set("keys", result.Keys)
+	report.Set("leases", result.Leases)
+	report.Set("notImported", notes)
 	return nil
 }
 
@@ -349,7 +352,7 @@ func importFirst(ctx context.Context, o *serverOptions, cfg *node.Config) error 
 		tellSystemd(lg, fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", 10*importTellEvery.Microseconds()))
 	}
 	var report strings.Builder
-	if err := runImport(ctx, o, &report, tell, func() {}); err != nil {
+	if err := runImport(ctx, o, &report, new(cli.Result), tell, func() {}); err != nil {
 		return err
 	}
 	for line := range strings.Lines(report.String()) {
