@@ -68,8 +68,9 @@ func (s *Service) judgeNodes() {
 	defer st.mu.Unlock()
 	live := map[ids.NodeID]*nodeReport{}
 	for _, n := range nodes {
-		if b := s.nodeLocked(now, n); b.Live && b.State != balancer.Gone && st.nodes[n.ID] != nil {
-			live[n.ID] = st.nodes[n.ID]
+		// The transport is not asked. It counts a node as down during each long stall, so that node would never be found slow.
+		if r := st.nodes[n.ID]; r != nil && now-r.heard < silentAfter && n.State != pontoonpb.NodeState_NODE_GONE {
+			live[n.ID] = r
 		}
 	}
 	st.fitness.remote = remoteNodes(nodes)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -205,3 +206,23 @@ func TestLagIsKnownAtOnce(t *testing.T) {
 		t.Errorf("the lag %q outlasts the delay", f.lag(1))
 	}
 }
+
+// TestStalledNodeIsFoundSlow: a node is judged for as long as it reports, even if the transport finds it down during a stall.
+func TestStalledNodeIsFoundSlow(t *testing.T) {
+	s := stepWorld(nil)
+	s.cfg.Transport = deafTransport{s.cfg.Transport}
+	for id, r := range newFleet(4, time.Millisecond).delay(400*time.Millisecond, 2) {
+		r.heard = s.cfg.Clock.Now()
+		s.reports.nodes[id] = r
+	}
+	s.judgeNodes()
+	var reply pontoonpb.PlanReply
+	s.describeNodes(s.cluster(), &reply)
+	if slow, healthy := reply.Nodes[1], reply.Nodes[2]; slow.Slow == "" || slow.ResponseUs < 400_000 || healthy.Slow != "" {
+		t.Errorf("n2 is shown as %v, and n3 as %v", slow, healthy)
+	}
+}
+
+type deafTransport struct{ transport.Transport }
+
+func (deafTransport) Alive(ids.NodeID) bool { return false }

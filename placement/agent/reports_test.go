@@ -1,10 +1,16 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
+	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -113,4 +119,29 @@ func TestHistoryDoesNotSplit(t *testing.T) {
 			t.Errorf("%d keys with %d versions of 10 KiB: %+v", c.keys, c.versions, size)
 		}
 	}
+}
+
+// throttled is the context of a process that stalls whenever it waits.
+type throttled struct{ context.Context }
+
+func (c throttled) Done() <-chan struct{} {
+	time.Sleep(450 * time.Millisecond)
+	return c.Context.Done()
+}
+
+func TestThrottledNodeReportsInTime(t *testing.T) {
+	a := agentWithReplica(t)
+	net := simnet.New(simnet.Options{})
+	client, err := placement.NewClient(placement.ClientConfig{Node: 1, Nodes: []ids.NodeID{1}, Transport: net.Join(1, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	a.placement, a.deps.Quotas = client, &quota.Table{}
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		newReporter(a).awaitReport(throttled{t.Context()})
+		if took := time.Since(began); took < reportEvery || took > reportEvery+time.Second {
+			t.Errorf("the report comes after %v", took)
+		}
+	})
 }

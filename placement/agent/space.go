@@ -143,6 +143,7 @@ func freeBesideQuota(free, capacity, quota uint64) uint64 {
 func (r *reporter) awaitReport(ctx context.Context) bool {
 	const looks = 10
 	a := r.a
+	due := time.Now().Add(reportEvery)
 	interrupted := r.limited // that report must not postpone the regular one
 	r.seeding, r.limited = false, false
 	enough := uint64(math.MaxUint64)
@@ -178,7 +179,8 @@ func (r *reporter) awaitReport(ctx context.Context) bool {
 		}
 		r.limited = a.deps.Quotas.NewlyLimited()
 		regularIsDue := interrupted && time.Since(r.scanned) >= reportEvery
-		if r.limited || regularIsDue {
+		// On a throttled node, each look may take several times as long, and a late report would count as an outage.
+		if r.limited || regularIsDue || time.Now().After(due) {
 			return true
 		}
 	}

@@ -116,7 +116,8 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 	for _, p := range slices.Concat(Problems(s), s.view().domainWarnings(), s.shortages()) {
 		key := problemKey{p.Kind, p.Node}
 		b, known := h.begun[key]
-		if !known {
+		// A node that stalls may look unreachable to every plan, although it reports in between.
+		if reportedSince := p.Kind == problem.NodeSilent.Name && p.SinceMs > 0 && !b.recorded; !known || reportedSince {
 			b.at = s.Cluster.Now - time.Duration(p.SinceMs)*time.Millisecond
 		}
 		// A node sheds replicas as soon as it lacks space, and a stopped replica is removed at once. Either

@@ -108,3 +108,25 @@ func TestWorseProblemEndsNone(t *testing.T) {
 		}
 	}
 }
+
+// TestStallsAreNoOutage: a node that keeps reporting has no outage, even if each plan finds it stalled. A real outage is
+// dated from the last report.
+func TestStallsAreNoOutage(t *testing.T) {
+	h, start := &History{}, time.Now()
+	var got []string
+	for second := range time.Duration(30) {
+		s := parseState(t, "n1\nn2\nn3\nrange 3 - max n1* n2 n3")
+		s.Cluster.Now += second * time.Second
+		s.Cluster.Nodes[2].Live = false
+		lastReport := min(second-second%2, 20)
+		s.Nodes[2].Report, s.Nodes[2].Silent = &pontoonpb.NodeReport{}, (second-lastReport)*time.Second+time.Millisecond
+		for _, e := range h.Update(s, start.Add(second*time.Second)) {
+			if e.Kind == problem.NodeSilent.Name {
+				got = append(got, time.UnixMilli(e.TimeUnixMs).Sub(start).Round(time.Second).String())
+			}
+		}
+	}
+	if !slices.Equal(got, []string{"20s"}) {
+		t.Errorf("outages began after %q, want one after 20s", got)
+	}
+}
