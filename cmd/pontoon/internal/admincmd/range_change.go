@@ -22,7 +22,7 @@ func newRangeMergeCommand() *cobra.Command {
 		Use:   "merge RANGE",
 		Short: "Merge a range with the next range in key order",
 		Long: `Merge a range with the next range in key order. If their replicas are on different nodes, a job first moves those
-of the next range.`,
+of the next range. The merge ends any pin of the next range.`,
 		Example:           "  pontoon range merge 3\n  pontoon range merge 3 --dry-run",
 		Args:              cli.OneArg("the ID of the left-hand range (see pontoon range list)"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
