@@ -5,6 +5,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // TestJSONResults: with -o json, the standard output has one object and nothing else.
@@ -42,5 +46,20 @@ func TestJSONResults(t *testing.T) {
 				t.Errorf("%s: code %d, %v; want %s in %s:\n%s%s", tc.command, code, err, tc.want, tc.field, &out, &errs)
 			}
 		}
+	})
+}
+
+// TestErrorsNameNodes calls the API as the console does, without a command that could replace the ID.
+func TestErrorsNameNodes(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "", func(h tenantHost) {
+		members, err := h.cli.MemberList(t.Context())
+		h.must(members, err)
+		n1 := members.Members[0].ID
+		_, err = pontoonpb.NewAdminClient(h.cli.ActiveConnection()).RangeMove(t.Context(), &pontoonpb.RangeMoveRequest{RangeId: 3, From: n1, To: n1})
+		if status.Code(err) != codes.FailedPrecondition || !strings.HasSuffix(err.Error(), "on node n1") {
+			t.Errorf("got %v, want a refusal that names n1", err)
+		}
+		h.run(0, "audit --method RangeMove", "from=n1 range=3 to=n1")
 	})
 }

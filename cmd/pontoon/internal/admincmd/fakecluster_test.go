@@ -275,7 +275,7 @@ func (f *fakeCluster) RangeTransfer(_ context.Context, r *pontoonpb.RangeTransfe
 	defer f.mu.Unlock()
 	info := f.ranges[f.find(r.RangeId, nil)]
 	if !slices.ContainsFunc(info.Range.Replicas, func(d *pontoonpb.ReplicaDescriptor) bool { return d.Node == r.To }) {
-		return nil, status.Errorf(codes.FailedPrecondition, "range %d has no voter on node %x", r.RangeId, r.To)
+		return nil, status.Errorf(codes.FailedPrecondition, "range %d has no voter on node n%d", r.RangeId, r.To-9)
 	}
 	if !r.Preview && !f.stuck {
 		info.Leader = r.To

@@ -73,7 +73,7 @@ func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		if len(v.Versions) > 1 { // the reason names only the first obstacle
 			fmt.Fprintf(cmd.ErrOrStderr(), "The nodes run %s.\n", v.versionText())
 		}
-		return fmt.Errorf("cannot finalize the upgrade yet: %s", a.WithNames(ctx, p.UnfinishedWhy))
+		return fmt.Errorf("cannot finalize the upgrade yet: %s", p.UnfinishedWhy)
 	case len(v.Unfinished) == 0 && len(v.Versions) > 1:
 		return fmt.Errorf("cannot finalize the upgrade yet: the nodes run %s; upgrade all nodes first", v.versionText())
 	case len(v.Unfinished) == 0:

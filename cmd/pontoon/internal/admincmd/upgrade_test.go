@@ -21,7 +21,7 @@ func (f *fakeCluster) upgradeLocked(p *pontoonpb.PlanReply) {
 	case "old":
 		p.Unfinished, p.UnfinishedWhy = []string{
 			"flying",
-		}, "node d n4 runs an earlier release: upgrade it first"
+		}, "node n4 runs an earlier release: upgrade it first"
 	case "unfinished":
 		p.Unfinished = []string{"flying", "talking"}
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -235,7 +234,7 @@ func (o *ConnOptions) explained(ctx context.Context, a *Conn, err error) error {
 	case strings.Contains(text, unknownService), strings.HasPrefix(text, "unknown method "):
 		return fmt.Errorf("%s: the node's release does not support this command; upgrade the node", endpoints)
 	case answered(err):
-		return errors.New(a.WithNames(ctx, o.Login.remedy(text)))
+		return errors.New(o.Login.remedy(text))
 	case strings.HasPrefix(text, unreachable):
 		text += "; use --endpoints to specify a running node"
 	}
@@ -366,27 +365,6 @@ func (a *Conn) NodeName(id uint64) string {
 		return name
 	}
 	return fmt.Sprintf("%x", id)
-}
-
-// nodeByID finds nodes in the texts of the cluster.
-var nodeByID = regexp.MustCompile(`\bnode [0-9a-f]+\b`)
-
-// WithNames replaces the node IDs in a text with the nodes' names.
-func (a *Conn) WithNames(ctx context.Context, text string) string {
-	if !nodeByID.MatchString(text) {
-		return text
-	}
-	if len(a.Names) == 0 {
-		_ = a.LearnNames(ctx) // without names, the ids stay
-	}
-	for id, name := range a.Names {
-		if name == "" {
-			continue
-		}
-		both := regexp.MustCompile(fmt.Sprintf(`\bnode %x\b( %s\b)?`, id, regexp.QuoteMeta(name)))
-		text = both.ReplaceAllLiteralString(text, "node "+name)
-	}
-	return text
 }
 
 // quorumTimeout is how long NodeNamed waits for a quorum. Some commands must work without one.
