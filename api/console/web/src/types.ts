@@ -331,6 +331,9 @@ export interface NodeStanding {
   writes?: number
   reads?: number
   version?: string
+  used_cpus?: number
+  response_us?: string
+  slow?: string
   failed_ranges?: string[]
 }
 
