@@ -112,7 +112,6 @@ func TestResultsAreAvailableAsJSON(t *testing.T) {
 	}
 	notYet := []string{
 		"balance pause", "balance resume", "quota set", "quota remove", "backup create",
-		"node drain", "node undrain", "node decommission",
 	}
 	for _, c := range leafCommands(newRootCommand()) {
 		path := strings.TrimPrefix(c.CommandPath(), "pontoon ")

@@ -323,7 +323,7 @@ func newNodeDrainCommand() *cobra.Command {
 clients. Its replicas stay in place and up to date. Run pontoon node undrain to return it to service.
 
 If stopping the node would cost any range its quorum, or if it could not rejoin, as with an expired certificate,
-nothing is changed and the exit code is 1.`,
+nothing is changed and the exit code is 1. The same holds for a node that is being decommissioned.`,
 		Example:           "  pontoon node drain n2\n  pontoon node drain n2 --dry-run     # preview the effect on fault tolerance",
 		Args:              cli.OneArg(nodeArg),
 		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
@@ -333,12 +333,13 @@ nothing is changed and the exit code is 1.`,
 				if err != nil {
 					return err
 				}
+				o.Result.Set("node", a.NodeName(n.Node.Id))
 				return drain(ctx, &o, cmd, a, n)
 			})
 		},
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, true)
+	o.RegisterWithResult(cmd, true)
 	return cmd
 }
 
@@ -369,7 +370,7 @@ func drain(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli
 		fmt.Fprintf(cmd.OutOrStdout(), "%s is drained and safe to stop. Run pontoon node undrain %[1]s to return it to service.\n",
 			a.NodeName(n.Node.Id))
 	}
-	return conclude(cmd.OutOrStdout(), verdict)
+	return conclude(o, cmd, verdict)
 }
 
 // drained returns how many of its leaderships a node has transferred, by the reports that placement has. That is cheaper
@@ -409,6 +410,7 @@ func newNodeUndrainCommand() *cobra.Command {
 					return err
 				}
 				out, name := cmd.OutOrStdout(), a.NodeName(n.Node.Id)
+				o.Result.Set("node", name)
 				if n.Node.State == pontoonpb.NodeState_NODE_UP {
 					if n.Live {
 						fmt.Fprintf(out, "%s is already in service.\n", name)
@@ -431,6 +433,6 @@ func newNodeUndrainCommand() *cobra.Command {
 		},
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, false)
+	o.RegisterWithResult(cmd, false)
 	return cmd
 }

@@ -3,7 +3,6 @@ package admincmd
 import (
 	"context"
 	"errors"
-	"io"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
@@ -21,25 +20,34 @@ func changeNodes(
 		return nil, err
 	}
 	printLines(cmd.OutOrStdout(), verdict.Effects...)
-	if err := conclude(cmd.OutOrStdout(), verdict); err != nil {
+	if err := conclude(o, cmd, verdict); err != nil {
 		return nil, err
 	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return nil, err
 	}
 	// The server judges the change again, because the prompt may have been open for long.
-	if _, err := a.NodeState(ctx, set, cli.WhileAlive{}); err != nil {
+	final, err := a.NodeState(ctx, set, cli.WhileAlive{})
+	if err != nil {
 		return nil, err
+	}
+	if final.CancelsDecommission && !verdict.CancelsDecommission {
+		return final, conclude(o, cmd, final)
 	}
 	return verdict, nil
 }
 
-// conclude returns the refusal of a verdict as an error, or else prints its warnings.
-func conclude(out io.Writer, verdict *pontoonpb.NodeVerdict) error {
+// conclude adds a verdict to the result. It returns its refusal as an error, or else prints its warnings.
+func conclude(o *cli.ChangeOptions, cmd *cobra.Command, verdict *pontoonpb.NodeVerdict) error {
+	o.Result.Set("refused", verdict.Refusal != "")
+	o.Result.Set("warnings", append([]string{}, verdict.Warnings...))
+	o.Result.Set("safeToStop", verdict.SafeToStop)
+	o.Result.Set("cancelsDecommission", verdict.CancelsDecommission)
+	o.Result.Set("needsRecovery", verdict.NeedsRecovery)
 	if verdict.Refusal != "" {
 		return errors.New(term.Printable(verdict.Refusal))
 	}
-	printLines(out, verdict.Warnings...)
+	printLines(cmd.OutOrStdout(), verdict.Warnings...)
 	return nil
 }
 

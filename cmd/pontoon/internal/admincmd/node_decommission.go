@@ -43,9 +43,13 @@ This is rejected while a range with a replica on one of them has lost quorum; se
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				r, err := newRemoval(ctx, a, cmd.OutOrStdout(), args)
-				switch {
-				case err != nil || len(r.nodes) == 0:
+				if err != nil {
 					return err
+				}
+				o.Result.Set("nodes", r.nameList())
+				switch {
+				case len(r.nodes) == 0:
+					return nil
 				case lost:
 					return r.declareLost(ctx, &o, cmd, force)
 				}
@@ -54,7 +58,7 @@ This is rejected while a range with a replica on one of them has lost quorum; se
 		},
 	}
 	o.Needs = cli.OperatorRole
-	o.Register(cmd, true)
+	o.RegisterWithResult(cmd, true)
 	cmd.Flags().BoolVar(&lost, "lost", false, "the nodes have failed permanently: remove them without waiting for their replicas to move")
 	cmd.Flags().BoolVar(&force, "force", false,
 		"remove the nodes even if keys lose replicas or, with --lost, if ranges need them to regain quorum")
@@ -88,12 +92,14 @@ func newRemoval(ctx context.Context, a *cli.Conn, out io.Writer, args []string) 
 	return r, nil
 }
 
-func (r *removal) names() string {
+func (r *removal) names() string { return strings.Join(r.nameList(), ", ") }
+
+func (r *removal) nameList() []string {
 	names := make([]string, len(r.ids))
 	for i, id := range r.ids {
 		names[i] = r.a.NodeName(id)
 	}
-	return strings.Join(names, ", ")
+	return names
 }
 
 // pick returns the singular or the plural wording, by the number of nodes.
@@ -127,19 +133,20 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return r.emptied(ctx, replicas) }); err != nil {
 		return err
 	}
-	r.printRemoved()
+	r.printRemoved(&o.Result)
 	return nil
 }
 
 // printRemoved says whether the nodes' data is still needed. A node is removed without its audit files if it stays
 // unreachable. A slow copy may lack the last records.
-func (r *removal) printRemoved() {
-	var uncopied []string
+func (r *removal) printRemoved(result *cli.Result) {
+	uncopied := []string{}
 	for _, id := range r.ids {
 		if !r.auditCopied[id] {
 			uncopied = append(uncopied, r.a.NodeName(id))
 		}
 	}
+	result.Set("keepAuditOf", uncopied)
 	if len(uncopied) > 0 {
 		printLines(r.out, r.names()+r.pick(" was", " were")+" removed from the cluster.",
 			"Warning: keep the audit directory of "+strings.Join(uncopied, ", ")+": it may have the only copy. "+
@@ -162,7 +169,7 @@ func (r *removal) emptied(ctx context.Context, first uint32) (cli.Stage, error) 
 	for _, id := range r.ids {
 		now := standingOf(p, id)
 		if now.GetNode().GetState() < pontoonpb.NodeState_NODE_LEAVING {
-			return cli.Stage{}, fmt.Errorf("decommissioning was cancelled: %s was returned to service", r.pick("the node", r.a.NodeName(id)))
+			return cli.Stage{}, fmt.Errorf("decommissioning was cancelled: %s was returned to service", r.a.NodeName(id))
 		}
 		left += now.GetReplicas()
 		if now.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE {
