@@ -110,12 +110,9 @@ func TestResultsAreAvailableAsJSON(t *testing.T) {
 		"keys dump",                                    // prints the keys themselves
 		"context add", "context use", "context remove", // only store their arguments
 	}
-	notYet := []string{
-		"balance pause", "balance resume", "quota set", "quota remove", "backup create",
-	}
 	for _, c := range leafCommands(newRootCommand()) {
 		path := strings.TrimPrefix(c.CommandPath(), "pontoon ")
-		if slices.Contains(noResult, path) || slices.Contains(notYet, path) {
+		if slices.Contains(noResult, path) {
 			continue
 		}
 		if f := c.Flags().ShorthandLookup("o"); f == nil || !strings.Contains(f.Usage, "json") {
