@@ -80,10 +80,12 @@ func (o *options) launch(name, store string, nodes int, flags []string) (*cluste
 // command runs a command of Pontoon's CLI against the first node. It ends the run if the command fails.
 func (c *cluster) command(args ...string) { check(c.tryCommand(args...)) }
 
-func (c *cluster) tryCommand(args ...string) error {
+func (c *cluster) tryCommand(args ...string) error { return c.tryCommandAt(c.Nodes[0], args...) }
+
+func (c *cluster) tryCommandAt(node *proc.Node, args ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Hour)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, c.bin, append(args, "--endpoints", c.Nodes[0].Client)...)
+	cmd := exec.CommandContext(ctx, c.bin, append(args, "--endpoints", node.Client)...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("pontoon %s: %w\n%s", strings.Join(args, " "), err, out)
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -28,7 +29,7 @@ func (s *linkedStore) replaceLostNode() {
 // returnFromBeyondLog restarts a follower after more writes than the others keep for it.
 func (s *linkedStore) returnFromBeyondLog() {
 	const putBytes, putsPerCompaction = 1 << 20, 128
-	s.command("balance", "settings", "repairAfter=2h", "--yes") // a slow machine needs longer for the writes than the default allows
+	s.changeSetting("repairAfter=2h") // a slow machine needs longer for the writes than the default allows
 	_, follower := s.leaderAndFollower()
 	killed := s.kill(follower)
 
@@ -46,10 +47,14 @@ func (s *linkedStore) returnFromBeyondLog() {
 	})
 	stop := s.createFiles() // any earlier, they would have the large writes throttled
 	s.restart(follower)
-	s.command("balance", "settings", "repairAfter=", "--yes")
+	s.changeSetting("repairAfter=")
 	s.show("returned follower: absence", "s", time.Since(killed).Seconds())
 	interrupted := s.followCopy("returned follower")
 	s.checkFailures("returned follower", stop(), []time.Time{interrupted})
+}
+
+func (s *linkedStore) changeSetting(assignment string) {
+	check(s.tryCommandAt(s.runningNodes()[0], "balance", "settings", assignment, "--yes"))
 }
 
 // followCopy waits until all replicas of the range are current again. Once half of the range has been sent, it kills and restarts
@@ -125,7 +130,13 @@ func (s *linkedStore) isRepaired() bool {
 
 // leaderAndFollower returns the indexes of two nodes of the first range.
 func (s *linkedStore) leaderAndFollower() (leader, follower int) {
-	r := s.userRanges()[0]
+	var r *pontoonpb.RangeInfo
+	s.retry("find the leader", func(context.Context) error {
+		if r = s.userRanges()[0]; r.Leader == 0 {
+			return errors.New("the range has none")
+		}
+		return nil
+	})
 	members := must(s.liveClient().MemberList(s.ctx, clientv3.WithSerializable())).Members
 	for _, m := range members {
 		index := slices.IndexFunc(s.Nodes, func(n *proc.Node) bool { return n.Name == m.Name })
