@@ -123,7 +123,9 @@ func checkMerge(c *balancer.Cluster, left, right *balancer.Range) (undone string
 		return fmt.Sprintf("the ranges' leased keys take %s together, and a range with more than %s is slow to elect a leader",
 			humanize.Bytes(leased), humanize.Bytes(balancer.LeasedBytesMax)), nil
 	}
-	if limit := c.MergedLimit(left.Desc, right.Desc); left.Bytes+right.Bytes > limit {
+	merged := *left.Desc
+	merged.Span.End = right.Desc.Span.End
+	if limit := c.SplitLimit(&merged); left.Bytes+right.Bytes > limit {
 		return fmt.Sprintf("the ranges hold %s together, and the split scheduler splits those with more than %s of current data",
 			humanize.Bytes(left.Bytes+right.Bytes), humanize.Bytes(limit)), nil
 	}

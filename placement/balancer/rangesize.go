@@ -165,13 +165,6 @@ func (c *Cluster) RangeLimit() space.RangeLimit {
 	return c.rangeLimitWithin(full, newStagingLimits(c.Nodes, &set, full).tightest)
 }
 
-// MergedLimit returns the size of current data above which two neighbors would be split again after a merge.
-func (c *Cluster) MergedLimit(left, right *ids.Descriptor) uint64 {
-	merged := *left
-	merged.Span.End = right.Span.End
-	return c.SplitLimit(&merged)
-}
-
 // SplitLimit returns the size above which a range without history or compression is split.
 func (c *Cluster) SplitLimit(d *ids.Descriptor) uint64 {
 	l := ledger{links: c.effectiveLinks()}
