@@ -54,6 +54,9 @@ var errGarbageRemains = errors.New(
 // stepsPerSlab is enough for a defragmentation even if each step takes one slab, and Pebble first only moves its table.
 var stepsPerSlab = threshold.New("storage.stepsPerSlab", 4, 4)
 
+// firstStepHalvings is how often the usual size of a step is halved for the first step of a defragmentation.
+var firstStepHalvings = threshold.New("storage.firstStepHalvings", probeHalvings, 0)
+
 // defragment takes steps until no span has garbage. Concurrent writes can make garbage faster than that, so it leaves
 // alone the spans that it has cleaned, and takes at most stepsPerSlab full-sized steps for each slab.
 //
@@ -73,7 +76,7 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 	}
 	d := demand{ratio: cleanRatio, local: true}
 	before := r.e.measureUsage()
-	halvings := probeHalvings
+	halvings := firstStepHalvings.Get()
 	var previous *step
 	var incomplete error
 	stepsLeft := stepsPerSlab.Get() * len(s.slabs)
