@@ -304,6 +304,11 @@ func (s *State) Tenant(prefix []byte) *pontoonpb.AuthTenant { return s.tenants[s
 // Tenants returns all tenants, by prefix.
 func (s *State) Tenants() []*pontoonpb.AuthTenant { return sortedTenants(s.tenants) }
 
+// WithoutUsers returns a copy that has the versions and the tenants, but no users, roles or past changes.
+func (s *State) WithoutUsers() *State {
+	return &State{state: s.state, tenants: maps.Clone(s.tenants)}
+}
+
 // Tenant returns the tenant with exactly this prefix, or nil.
 func (c *Copy) Tenant(prefix []byte) *pontoonpb.AuthTenant {
 	if c == nil {

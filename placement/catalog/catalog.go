@@ -82,6 +82,9 @@ type Catalog struct {
 	// rules caches the rules among the settings, if rulesRead is set.
 	rules     *rule.Set
 	rulesRead bool
+
+	snapshot   *Catalog // the last one; the next shares its parts that have not changed
+	isSnapshot bool
 }
 
 // New returns the catalog of a new cluster. A fresh store is at revision 1, so the first ceiling is 1.
@@ -156,7 +159,12 @@ func (k *Catalog) Leaving() bool {
 func (k *Catalog) Ranges() []*ids.Descriptor { return k.ranges.All() }
 
 // Directory returns a snapshot of the descriptors in constant time. It can be read while the catalog changes.
-func (k *Catalog) Directory() *directory.Directory { return k.ranges.Snapshot() }
+func (k *Catalog) Directory() *directory.Directory {
+	if k.isSnapshot {
+		return k.ranges
+	}
+	return k.ranges.Snapshot()
+}
 
 // Range returns one descriptor, or nil.
 func (k *Catalog) Range(id ids.RangeID) *ids.Descriptor { return k.ranges.Get(id) }
