@@ -1,7 +1,9 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
@@ -24,22 +26,38 @@ func (s *Service) RevisionAt(ctx context.Context, r *pontoonpb.RevisionAtRequest
 	}
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	best := s.nodeRevisionAt(r)
+	answers := []*pontoonpb.RevisionAtResponse{s.nodeRevisionAt(r)}
 	// Naming a range keeps a node of 0.9.0, which ignores the query, from describing all of its replicas.
 	query := &pontoonpb.NodeStatusRequest{RevisionAt: r, Ranges: []uint64{uint64(ids.PlacementRange)}}
-	s.askAll(ctx, members, query, func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
-		if resp.RevisionAt.GetRevision() > best.Revision {
-			best = resp.RevisionAt
+	s.askAll(ctx, members, query, func(m *Member, resp *pontoonpb.NodeStatusResponse) error {
+		if m.ID != s.deps.Node {
+			answers = append(answers, resp.RevisionAt)
 		}
 		return nil
 	})
-	if best.Revision == 0 {
+	best := latestCredible(answers, at)
+	if best == nil {
 		return nil, status.Errorf(codes.NotFound, "pontoon: no reachable node has recorded a revision at or before %s: choose a later time",
 			at.Format(time.RFC3339))
 	}
 	h := s.deps.Header()
 	best.Header = &pontoonpb.EtcdHeader{ClusterId: h.ClusterId, MemberId: h.MemberId, Revision: h.Revision, RaftTerm: h.RaftTerm}
 	return best, nil
+}
+
+// latestCredible chooses among the nodes' answers, or returns nil. A node whose clock is a few seconds slow has recorded
+// later revisions under earlier times. So an answer counts only if it is older than clocks can differ, or if most of the
+// answers reach its revision.
+func latestCredible(answers []*pontoonpb.RevisionAtResponse, at time.Time) *pontoonpb.RevisionAtResponse {
+	answers = slices.DeleteFunc(answers, func(a *pontoonpb.RevisionAtResponse) bool { return a.GetRevision() == 0 })
+	slices.SortFunc(answers, func(a, b *pontoonpb.RevisionAtResponse) int { return cmp.Compare(b.Revision, a.Revision) })
+	for i, a := range answers {
+		reachedByMost := 2*(i+1) > len(answers)
+		if reachedByMost || walltime.Ahead(at, time.Unix(0, a.TimeUnixNano)) {
+			return a
+		}
+	}
+	return nil
 }
 
 func (s *Service) nodeRevisionAt(r *pontoonpb.RevisionAtRequest) *pontoonpb.RevisionAtResponse {
