@@ -124,7 +124,7 @@ func (r *keysRun) runCommands(s keySet, whileLoaded func(map[string]processCost)
 	whileLoaded(costs)
 	revision := must(r.client(0).Get(r.ctx, s.prefix())).Header.Revision
 	delay := r.longestWatchDelay(s, func() { run("rm", "Deleted", "--yes") })
-	run("undo", "Created", "--yes", "--to", fmt.Sprint(revision))
+	run("undo", "Created", "--yes", "--unordered", "--to", fmt.Sprint(revision))
 
 	r.atMost(fmt.Sprintf("rm of %d keys, longest delay of a watcher", s.size), "ms", delay, watchDelayMsMax, 1)
 	for _, verb := range keysVerbs {
