@@ -1,4 +1,4 @@
-// Package cmd has no code. It holds the program, and the packages that wire the other folders together.
+// Package cmd holds the program, and the packages that wire the other folders together.
 //
 // # This folder
 //

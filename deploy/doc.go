@@ -1,4 +1,4 @@
-// Package deploy has no code. It holds what is shipped beside the binary, and the script release, which builds it.
+// Package deploy holds what is shipped beside the binary, and the script release, which builds it.
 //
 // # This folder
 //

@@ -1,4 +1,4 @@
-// Package e2e has no code. It holds the tests of whole clusters, and the benchmarks. README.md lists them. Those with heavy
+// Package e2e holds the tests of whole clusters, and the benchmarks. README.md lists them. Those with heavy
 // dependencies are modules of their own.
 //
 // # This folder

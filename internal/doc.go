@@ -1,4 +1,4 @@
-// Package internal has no code. It holds what several top-level folders need and none owns. A package with one subject
+// Package internal holds what several top-level folders need and none owns. A package with one subject
 // belongs in the folder of that subject.
 //
 // # This folder

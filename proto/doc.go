@@ -1,4 +1,4 @@
-// Package proto has no code. It holds the messages, encodings and types that all other folders share.
+// Package proto holds the messages, encodings and types that all other folders share.
 //
 // # This folder
 //
