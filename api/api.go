@@ -112,25 +112,7 @@ type Store interface {
 // PlacementAdmin sends operators' commands to the placement leader, and reads its records. Its errors are
 // gRPC statuses, ids' typed errors, or the context's.
 type PlacementAdmin interface {
-	admin.Overviews
-	// Plan asks the placement leader which steps it would take. Every reply also has the nodes, the jobs and
-	// the steps in progress.
-	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
-	// ChangeNodeStates fails with codes.Aborted unless the nodes still have the states that the caller has seen.
-	ChangeNodeStates(ctx context.Context, set *pontoonpb.SetNodeState, seen []*pontoonpb.NodeStanding) error
-	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
-	// PutJob records a job, which placement then executes. Kind "move" has Range, From and To.
-	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
-	EndJob(ctx context.Context, id uint64) error
-	// Settings may be stale. CurrentSettings is a linearizable read.
-	Settings(ctx context.Context) (map[string][]byte, error)
-	CurrentSettings(ctx context.Context) (map[string][]byte, error)
-	PutSetting(ctx context.Context, name string, value []byte) error
-	FinishUpgrade(ctx context.Context) error
-	// NewRanges reserves n range ids and returns the first. No other caller gets these ids.
-	NewRanges(ctx context.Context, n int) (first ids.RangeID, err error)
-	// Merge makes the range that holds an addressed key absorb its right neighbour.
-	Merge(ctx context.Context, key []byte) (*pontoonpb.ChangeReply, error)
+	admin.PlacementAdmin
 	// Recovery returns the service that recovers ranges without a quorum.
 	Recovery() pontoonpb.RecoveryServer
 }

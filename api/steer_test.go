@@ -68,10 +68,12 @@ func (f *fakePlacement) EndJob(_ context.Context, id uint64) error {
 	return f.err
 }
 
-func (f *fakePlacement) Settings(context.Context) (map[string][]byte, error) { return f.set, f.err }
+func (f *fakePlacement) StaleSettings(context.Context) (map[string][]byte, error) {
+	return f.set, f.err
+}
 
 func (f *fakePlacement) CurrentSettings(ctx context.Context) (map[string][]byte, error) {
-	return f.Settings(ctx)
+	return f.StaleSettings(ctx)
 }
 
 func (f *fakePlacement) PutSettingWithToken(ctx context.Context, name string, value []byte, _ uint64) error {
@@ -111,7 +113,7 @@ func (f *fakePlacement) PutSetting(_ context.Context, name string, value []byte)
 	return f.err
 }
 
-func (f *fakePlacement) NewRanges(context.Context, int) (ids.RangeID, error) {
+func (f *fakePlacement) AllocateRanges(context.Context, int) (ids.RangeID, error) {
 	return f.c.NewRange(), f.err
 }
 

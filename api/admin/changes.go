@@ -108,7 +108,7 @@ func (x *split) try(ctx context.Context) error {
 	x.before = d
 	// An earlier attempt may have used the id.
 	if x.req.NewRange == 0 || x.req.Generation != uint64(d.Generation) {
-		id, err := x.placement.NewRanges(ctx, 1)
+		id, err := x.placement.AllocateRanges(ctx, 1)
 		if err != nil {
 			return router.Final(err)
 		}
@@ -278,7 +278,7 @@ func (s *Service) JobEnd(ctx context.Context, r *pontoonpb.EndJob) (*pontoonpb.R
 // Settings implements pontoonpb.AdminServer.
 func (s *Service) Settings(ctx context.Context, r *pontoonpb.SettingsRequest) (*pontoonpb.SettingsResponse, error) {
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.SettingsResponse, error) {
-		read := p.Settings
+		read := p.StaleSettings
 		if r.GetLinearizable() {
 			read = p.CurrentSettings
 		}

@@ -192,7 +192,7 @@ func (s *Service) recover(ctx context.Context, resp *pontoonpb.RangeCheckRespons
 		return
 	}
 	name := CorruptSetting(ids.RangeID(resp.Range.Id))
-	all, err := s.deps.Placement.Settings(ctx)
+	all, err := s.deps.Placement.StaleSettings(ctx)
 	if err == nil && len(all[name]) > 0 {
 		err = s.deps.Placement.PutSetting(ctx, name, nil)
 	}

@@ -137,18 +137,25 @@ type RaftStatus struct {
 	Commit, Applied uint64
 }
 
-// PlacementAdmin is api.PlacementAdmin, which documents the methods.
+// PlacementAdmin is the part of api.PlacementAdmin that the service uses. *placement.Client has most of the methods.
 type PlacementAdmin interface {
 	Overviews
+	// Plan asks the placement leader which steps it would take. Every reply also has the nodes, the jobs and
+	// the steps in progress.
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
+	// ChangeNodeStates fails with codes.Aborted unless the nodes still have the states that the caller has seen.
 	ChangeNodeStates(ctx context.Context, set *pontoonpb.SetNodeState, seen []*pontoonpb.NodeStanding) error
 	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
+	// PutJob records a job, which placement then executes. Kind "move" has Range, From and To.
 	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
 	EndJob(ctx context.Context, id uint64) error
-	Settings(ctx context.Context) (map[string][]byte, error)
+	// StaleSettings may be stale. CurrentSettings is a linearizable read.
+	StaleSettings(ctx context.Context) (map[string][]byte, error)
 	CurrentSettings(ctx context.Context) (map[string][]byte, error)
 	PutSetting(ctx context.Context, name string, value []byte) error
 	FinishUpgrade(ctx context.Context) error
-	NewRanges(ctx context.Context, n int) (first ids.RangeID, err error)
+	// AllocateRanges reserves n range ids and returns the first. No other caller gets these ids.
+	AllocateRanges(ctx context.Context, n int) (first ids.RangeID, err error)
+	// Merge makes the range that holds an addressed key absorb its right neighbour.
 	Merge(ctx context.Context, key []byte) (*pontoonpb.ChangeReply, error)
 }

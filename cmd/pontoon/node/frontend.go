@@ -239,7 +239,7 @@ func (f *frontend) newServices() (*api.Services, error) {
 		Logger: n.log, Registerer: c.Registerer,
 	}, api.Deps{
 		Client: f.client, Ranges: n.ranges, Directory: directory{n.client}, Cluster: clusterView{n},
-		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,
+		Store: store{n}, Placement: newPlacementAdmin(n), Txner: f.txns, Leases: f.leases, Watch: f.hub,
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
 		Wall: n.wall, Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks,
 		Adoptions: f.adoptions, Tokens: n.client, Splits: n.ranges,

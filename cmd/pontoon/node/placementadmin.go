@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cluster/nodechange"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
+	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -20,22 +21,15 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 )
 
-// placementAdmin connects the Admin service to placement.
-type placementAdmin struct{ n *Node }
+// placementAdmin connects the Admin service to placement. Its own methods are those that need more than the Client.
+type placementAdmin struct {
+	*placement.Client
+	n *Node
+}
 
 var _ api.PlacementAdmin = placementAdmin{}
 
-func (s placementAdmin) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
-	return s.n.client.Plan(ctx, q)
-}
-
-func (s placementAdmin) ChangeNodeStates(ctx context.Context, set *pontoonpb.SetNodeState, seen []*pontoonpb.NodeStanding) error {
-	return s.n.client.ChangeNodeStates(ctx, set, seen)
-}
-
-func (s placementAdmin) SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error {
-	return s.n.client.SetLabels(ctx, node, labels)
-}
+func newPlacementAdmin(n *Node) placementAdmin { return placementAdmin{Client: n.client, n: n} }
 
 func (s placementAdmin) Judge(
 	ctx context.Context, queries pontoonpb.AdminServer, q *pontoonpb.PlanQuery,
@@ -44,35 +38,11 @@ func (s placementAdmin) Judge(
 	return nodechange.Judge{Cluster: queries, Connected: connected}.Check(ctx, q)
 }
 
-func (s placementAdmin) PutJob(ctx context.Context, j *pontoonpb.JobRecord) (uint64, error) {
-	return s.n.client.PutJob(ctx, j)
-}
-
-func (s placementAdmin) EndJob(ctx context.Context, id uint64) error {
-	return s.n.client.EndJob(ctx, id)
-}
-
-func (s placementAdmin) Settings(ctx context.Context) (map[string][]byte, error) {
-	return s.n.client.StaleSettings(ctx)
-}
-
-func (s placementAdmin) CurrentSettings(ctx context.Context) (map[string][]byte, error) {
-	return s.n.client.CurrentSettings(ctx)
-}
-
 func (s placementAdmin) PutSetting(ctx context.Context, name string, value []byte) error {
 	if err := s.n.PutSetting(ctx, name, value); err != nil {
 		return err
 	}
 	return s.n.frontend.confirmFence(ctx, name, value)
-}
-
-func (s placementAdmin) FinishUpgrade(ctx context.Context) error {
-	return s.n.client.FinishUpgrade(ctx)
-}
-
-func (s placementAdmin) NewRanges(ctx context.Context, n int) (ids.RangeID, error) {
-	return s.n.client.AllocateRanges(ctx, n)
 }
 
 func (s placementAdmin) Merge(ctx context.Context, key []byte) (*pontoonpb.ChangeReply, error) {
@@ -99,12 +69,6 @@ func (s placementAdmin) peerName(id ids.NodeID) string {
 		return fmt.Sprintf("the former %s (ID %v)", s.n.nameOf(id), id)
 	}
 	return s.n.nameOf(id)
-}
-
-func (s placementAdmin) Ranges(
-	ctx context.Context, r *pontoonpb.RangesRequest,
-) (*pontoonpb.RangesResponse, error) {
-	return s.n.client.Ranges(ctx, r)
 }
 
 func (s placementAdmin) RangesAlone(r *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error) {

@@ -10,7 +10,7 @@ import (
 // newRecords returns the service that changes settings. It is created before the parts that it calls.
 func (f *frontend) newRecords() *records.Service {
 	return &records.Service{
-		Placement: f.n.client, Store: placementAdmin{f.n}.PutSetting, Leases: f.leases, Now: f.n.wall.Now,
+		Placement: f.n.client, Store: newPlacementAdmin(f.n).PutSetting, Leases: f.leases, Now: f.n.wall.Now,
 		TenantList: func(ctx context.Context, r *pontoonpb.TenantListRequest) (*pontoonpb.TenantListResponse, error) {
 			return f.services.Tenants().TenantList(ctx, r)
 		},

@@ -84,7 +84,7 @@ func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
 	}
 	out := overview.Make(state, nil)
 	// A leader whose status did not arrive may still assign revisions.
-	leader := clusterView(s).Raft().Leader
+	leader := clusterView{n}.Raft().Leader
 	for i, p := range out.Problems {
 		if p.Kind == problem.NoLeader.Name && leader != 0 && leader != n.id.Node && n.net.Alive(leader) {
 			out.Problems[i] = problem.LeaderUnresponsive.On(leader, fmt.Sprintf(

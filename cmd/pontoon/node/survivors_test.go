@@ -63,7 +63,7 @@ func wantKeyAndAlarm(t *testing.T, ms []*machine, keys int64, alarm bool) {
 		if r, err := m.n.KV().Range(t.Context(), &pb.RangeRequest{Key: []byte("a")}); err != nil || r.Count != keys {
 			t.Errorf("%s: got %v, %v, want %d keys", m.cfg.Name, r, err, keys)
 		}
-		o, err := placementAdmin{n: m.n}.Overview(t.Context())
+		o, err := newPlacementAdmin(m.n).Overview(t.Context())
 		if err != nil || slices.ContainsFunc(o.Problems, func(p *pontoonpb.Problem) bool { return p.Kind == problem.Split.Name }) != alarm {
 			t.Errorf("%s: got %v, %v, want alarm: %v", m.cfg.Name, o.GetProblems(), err, alarm)
 		}
