@@ -4,18 +4,15 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cluster/nodechange"
-	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
-	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -103,10 +100,6 @@ func leaderOf(n *Node, id ids.RangeID) ids.NodeID {
 	return s.Leader
 }
 
-// incompleteShown is how long an incomplete backup is reported if its location has no schedule, and so may never be
-// used again.
-const incompleteShown = 24 * time.Hour
-
 // addSettings adds invalid settings, and the state and problems of backups, to placement's overview.
 func (s placementAdmin) addSettings(ctx context.Context, out *pontoonpb.OverviewResponse) {
 	settings, err := s.n.client.StaleSettings(ctx)
@@ -114,90 +107,9 @@ func (s placementAdmin) addSettings(ctx context.Context, out *pontoonpb.Overview
 		out.Errors = append(out.Errors, "failed to read the state of backups: "+err.Error())
 		return
 	}
-	overview.Add(out, invalidSettings(settings)...)
+	overview.Add(out, overview.InvalidSettings(settings)...)
 	targets, now := job.Targets(settings), s.n.wall.Now()
-	overview.Add(out, backupProblems(targets, now)...)
-	overview.Add(out, slices.Concat(misdatedBackups(targets, now), stoppedSchedules(settings))...)
-	out.Backups = backupOverview(targets, now)
-}
-
-// invalidSettingsMax limits the values that status names. The others appear once these are corrected.
-const invalidSettingsMax = 20
-
-// invalidSettings reports the stored values that are ignored.
-func invalidSettings(stored map[string][]byte) (out []*pontoonpb.Problem) {
-	errs := setting.Ignored(stored)
-	for _, err := range errs[:min(len(errs), invalidSettingsMax)] {
-		out = append(out, problem.SettingInvalid.New("a stored value is ignored: "+err.Error()))
-	}
-	return out
-}
-
-// stoppedSchedules warns of the schedules that a restore has stopped.
-func stoppedSchedules(settings map[string][]byte) (out []*pontoonpb.Problem) {
-	for _, t := range job.Stopped(settings) {
-		text := fmt.Sprintf("a restore has stopped the backups to %s, which belongs to the original cluster", t.Location)
-		out = append(out, problem.BackupStopped.New(text))
-	}
-	return out
-}
-
-// backupOverview lists the scheduled locations, then the most recent successful backup to any other location.
-func backupOverview(all []*job.Target, now time.Time) *pontoonpb.BackupOverview {
-	shown := job.Scheduled(all)
-	var manual *job.Target
-	for _, t := range all {
-		if t.Schedule != nil || t.Status.Last.Time.IsZero() || len(job.Aliases(shown, t.Location)) > 0 {
-			continue
-		}
-		if manual == nil || t.Status.Last.Time.After(manual.Status.Last.Time) {
-			manual = t
-		}
-	}
-	if manual != nil {
-		shown = append(shown, manual)
-	}
-	out := &pontoonpb.BackupOverview{}
-	for _, t := range shown {
-		last := t.Status.Last
-		l := &pontoonpb.BackupLocation{
-			Location: t.Location, LastRevision: int64(last.Revision), Encrypted: last.Encrypted,
-			Error: t.Status.Error, Overdue: t.Overdue(now), Running: t.Status.Running,
-		}
-		if t.Schedule != nil {
-			l.EverySeconds = int64(t.Schedule.Every.Seconds())
-		}
-		if !last.Time.IsZero() {
-			l.LastUnixMs = last.Time.UnixMilli()
-		}
-		out.Locations = append(out.Locations, l)
-	}
-	return out
-}
-
-func backupProblems(all []*job.Target, now time.Time) (out []*pontoonpb.Problem) {
-	add := func(kind *problem.Kind, since time.Duration, format string, args ...any) {
-		p := kind.New(fmt.Sprintf(format, args...))
-		p.SinceMs = max(since, 0).Milliseconds()
-		out = append(out, p)
-	}
-	for _, t := range job.Scheduled(all) {
-		switch late := t.Late(now); {
-		case t.Status.Error != "":
-			add(problem.BackupFailed, late, "backups to %s fail: %s", t.Location, t.Status.Error)
-		case t.Overdue(now):
-			add(problem.BackupOverdue, late, "the backup to %s is overdue by %v", t.Location, late.Round(time.Second))
-		}
-	}
-	for _, t := range all {
-		alreadyFails := t.Schedule != nil && t.Status.Error != ""
-		if l := t.OpenLoss(now); l != nil && !alreadyFails {
-			add(problem.BackupsLost, now.Sub(l.Noticed), "%s has lost backups, including that of revision %d", t.Location, l.Revision)
-		}
-		age := now.Sub(t.Status.Incomplete.Time)
-		if t.Schedule == nil && t.Status.Error != "" && age < incompleteShown {
-			add(problem.BackupIncomplete, age, "the last backup to %s failed: %s", t.Location, t.Status.Error)
-		}
-	}
-	return out
+	overview.Add(out, job.Problems(targets, now)...)
+	overview.Add(out, slices.Concat(job.Misdated(targets, now), job.StoppedProblems(settings))...)
+	out.Backups = job.Overview(targets, now)
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
-	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -20,7 +19,7 @@ func watchProblems(n *Node) {
 	for _, e := range []*storage.Engine{n.data, n.placementEngine} {
 		n.problems.WatchError(e.Failures.Err, problem.StorageFailing, "the storage engine's background work keeps failing")
 	}
-	n.problems.Watch(func() []*pontoonpb.Problem { return spaceProblems(n.data) })
+	n.problems.Watch(func() []*pontoonpb.Problem { return overview.SpaceProblems(n.data) })
 	n.problems.WatchError(n.audit.Err, problem.AuditStopped, "the last audit records were lost", "DIRECTORY", n.cfg.AuditDir())
 	n.problems.WatchError(n.placement.RetirementErr, problem.AuditHandover,
 		"a decommission waits, because its audit files could not be copied")
@@ -29,18 +28,6 @@ func watchProblems(n *Node) {
 		n.problems.WatchError(n.cfg.Lines.Err, problem.LogBlocked, "failed to write the log")
 	}
 	n.spawn(func(ctx context.Context) { n.trust.runCertificates(ctx, &n.problems) })
-}
-
-// spaceProblems returns what would keep an engine from freeing disk space.
-func spaceProblems(e *storage.Engine) (found []*pontoonpb.Problem) {
-	if lacks := e.Deletion.LacksBytes(); lacks > 0 {
-		size := humanize.Bytes(uint64(lacks))
-		found = append(found, problem.DeletionSpace.New("deleting all of its keys at once could fill its disk", "SIZE", size))
-	}
-	if e.FilesRetained() {
-		found = append(found, problem.FilesRetained.New("deleting its files frees no disk space, so it has stopped removing garbage"))
-	}
-	return found
 }
 
 func watchConnections(n *Node, limit *listener.Limit) {

@@ -1,23 +1,22 @@
-package node
+package job
 
 import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
 )
 
 func TestBackupOverview(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
-	done := func(ago time.Duration) job.Status {
-		return job.Status{Last: job.Result{Time: now.Add(-ago), Revision: 7}}
+	done := func(ago time.Duration) Status {
+		return Status{Last: Result{Time: now.Add(-ago), Revision: 7}}
 	}
-	got := backupOverview([]*job.Target{
-		{Location: "/late", Schedule: &job.Schedule{Every: time.Minute}, Status: done(time.Hour)},
+	got := Overview([]*Target{
+		{Location: "/late", Schedule: &Schedule{Every: time.Minute}, Status: done(time.Hour)},
 		{Location: "/late/", Status: done(time.Second)}, // an alias
-		{Location: "/new", Schedule: &job.Schedule{Every: time.Hour, Since: now}, Status: job.Status{Error: "denied"}},
+		{Location: "/new", Schedule: &Schedule{Every: time.Hour, Since: now}, Status: Status{Error: "denied"}},
 		{Location: "/old", Status: done(time.Hour)},
 		{Location: "/once", Status: done(time.Minute)},
 	}, now)
@@ -34,11 +33,11 @@ func TestBackupOverview(t *testing.T) {
 func TestLostBackupsAreAProblem(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
 	for accepted, want := range map[bool]int{false: 1, true: 0} {
-		target := &job.Target{
-			Location: "s3://backups", Schedule: &job.Schedule{Every: time.Hour, Since: now.Add(-time.Hour)},
-			Status: job.Status{Last: job.Result{Time: now}, Lost: job.Loss{Noticed: now.Add(-time.Minute), Accepted: accepted}},
+		target := &Target{
+			Location: "s3://backups", Schedule: &Schedule{Every: time.Hour, Since: now.Add(-time.Hour)},
+			Status: Status{Last: Result{Time: now}, Lost: Loss{Noticed: now.Add(-time.Minute), Accepted: accepted}},
 		}
-		if got := backupProblems([]*job.Target{target}, now); len(got) != want {
+		if got := Problems([]*Target{target}, now); len(got) != want {
 			t.Errorf("accepted %v: the problems are %v", accepted, got)
 		}
 	}
