@@ -27,7 +27,6 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 )
 
 // archiver is a node's part in the cluster's backups. It writes pieces, the files of a backup, when the sequencer's
@@ -36,13 +35,9 @@ type archiver struct {
 	n       *Node
 	cluster archiveView
 	keeper  *job.Keeper
-
-	ctx    context.Context // the context of the pieces that are being written
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	tasks   *tasks.Group // serves peers, and saves points in time
 
 	mu        sync.Mutex
-	closed    bool                       // guarded by mu
 	locations map[string]*backupLocation // guarded by mu
 }
 
@@ -95,9 +90,8 @@ func (v archiveView) MoveHold(
 
 func (f *frontend) openArchiver() *archiver {
 	n := f.n
-	a := &archiver{n: n, locations: map[string]*backupLocation{}}
+	a := &archiver{n: n, tasks: tasks.New(0), locations: map[string]*backupLocation{}}
 	a.cluster = archiveView{f.cutView(), n.data.IO}
-	a.ctx, a.cancel = context.WithCancel(auth.AsNode(context.Background()))
 	leasesIn := func(ctx context.Context, span ids.Span) (out []archive.Lease, err error) {
 		granted, err := f.leases.GrantsIn(ctx, span)
 		for _, l := range granted {
@@ -122,13 +116,16 @@ func (f *frontend) openArchiver() *archiver {
 		},
 		Metrics: job.NewMetrics(n.cfg.Registerer), Logger: n.log,
 	})
-	a.wg.Go(func() {
-		err := tasks.Protect(func() error { a.keeper.PersistMoments(a.ctx, n.data); return nil })
+	a.tasks.Run(func(ctx context.Context) {
+		err := tasks.Protect(func() error { a.keeper.PersistMoments(auth.AsNode(ctx), n.data); return nil })
 		if err != nil {
 			n.log.Error("points in time for backups are no longer saved", zap.Error(err), tasks.Stack(err))
 		}
 	})
-	n.net.Handle(transport.MethodBackup, a.handle)
+	write := func(ctx context.Context, t *pontoonpb.BackupWrite) (*pontoonpb.BackupPiece, error) {
+		return a.write(auth.AsNode(ctx), t) // it rejects at once what exceeds the limits
+	}
+	servePeers(n, transport.MethodBackup, a.tasks, write)
 	return a
 }
 
@@ -192,29 +189,6 @@ func (a *archiver) evictLocked() (found bool) {
 func (a *archiver) pieceMemory() (bytes int64, pieces int) {
 	half := a.n.memory.Most(budget.Backups) / 2
 	return min(pieceBytes, half), int(min(max(half/pieceBytes, 1), piecesMax))
-}
-
-// handle serves transport.MethodBackup.
-func (a *archiver) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
-	var t pontoonpb.BackupWrite
-	if err := proto.Unmarshal(payload, &t); err != nil {
-		reply(nil, status.Errorf(codes.InvalidArgument, "malformed backup piece request: %v", err))
-		return
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.closed {
-		reply(nil, &ids.UnavailableError{Reason: "closing"})
-		return
-	}
-	a.wg.Go(func() { // write rejects at once what exceeds the limits
-		p, err := a.write(a.ctx, &t)
-		if err != nil {
-			reply(nil, err)
-			return
-		}
-		reply(proto.Marshal(p))
-	})
 }
 
 // write writes a piece on this node, or returns where to divide it. A panic fails the backup.
@@ -288,37 +262,12 @@ func (a *archiver) Write(
 	if node == a.n.id.Node {
 		p, err = a.write(ctx, t)
 	} else {
-		p, err = a.ask(ctx, node, t)
+		p, err = callPeer[pontoonpb.BackupPiece](ctx, a.n, node, transport.MethodBackup, t, pieceTimeout)
 	}
 	if status.Code(err) == codes.FailedPrecondition {
 		return nil, &archive.RefusedError{Reason: status.Convert(err).Message()}
 	}
 	return p, err
-}
-
-func (a *archiver) ask(
-	ctx context.Context, node ids.NodeID, t *pontoonpb.BackupWrite,
-) (*pontoonpb.BackupPiece, error) {
-	payload, err := proto.Marshal(t)
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, pieceTimeout)
-	defer cancel()
-	answer, err := transport.Call(ctx, a.n.net, node, transport.MethodBackup, payload)
-	if err != nil {
-		return nil, err
-	}
-	p := &pontoonpb.BackupPiece{}
-	return p, proto.Unmarshal(answer, p)
-}
-
-func (a *archiver) close() {
-	a.mu.Lock()
-	a.closed = true
-	a.mu.Unlock()
-	a.cancel()
-	a.wg.Wait()
 }
 
 // backupSettings is the prefix of the settings that hold the schedules and the state of backups.

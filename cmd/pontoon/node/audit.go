@@ -32,7 +32,7 @@ func (n *Node) openAudit() {
 		},
 		Logger: n.log, Registerer: c.Registerer,
 	})
-	n.net.Handle(transport.MethodAuditFiles, auditHandover{n}.handle)
+	servePeers(n, transport.MethodAuditFiles, n.support, auditHandover{n}.serve)
 	n.problems.WatchError(n.audit.CopyErr, problem.AuditOutputBlocked, "audit records do not reach stdout")
 }
 

@@ -14,7 +14,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -37,7 +36,7 @@ func (h auditHandover) inherit(ctx context.Context, c placement.AuditCopy) error
 		return h.copyHere(ctx, c.From, c.Final)
 	}
 	req := &pontoonpb.AuditFilesRequest{InheritFrom: uint64(c.From), Final: c.Final}
-	_, err := h.call(ctx, c.To, req, auditCopyTimeout)
+	_, err := callPeer[pontoonpb.AuditFilesResponse](ctx, h.n, c.To, transport.MethodAuditFiles, req, auditCopyTimeout)
 	if status.Code(err) == auditUnreadableCode {
 		return fmt.Errorf("%w from %s", placement.ErrAuditUnreadable, h.n.nameOf(c.To))
 	}
@@ -47,30 +46,13 @@ func (h auditHandover) inherit(ctx context.Context, c placement.AuditCopy) error
 // copyHere copies the audit files of a node that is about to be removed.
 func (h auditHandover) copyHere(ctx context.Context, from ids.NodeID, final bool) error {
 	source := func(ctx context.Context, req *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
-		resp, err := h.call(ctx, from, req, auditChunkTimeout)
+		resp, err := callPeer[pontoonpb.AuditFilesResponse](ctx, h.n, from, transport.MethodAuditFiles, req, auditChunkTimeout)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", placement.ErrAuditUnreadable, err)
 		}
 		return resp, nil
 	}
 	return h.n.audit.Inherit(ctx, source, final)
-}
-
-func (h auditHandover) call(
-	ctx context.Context, to ids.NodeID, req *pontoonpb.AuditFilesRequest, timeout time.Duration,
-) (*pontoonpb.AuditFilesResponse, error) {
-	payload, err := proto.Marshal(req)
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	payload, err = transport.Call(ctx, h.n.net, to, transport.MethodAuditFiles, payload)
-	if err != nil {
-		return nil, err
-	}
-	resp := &pontoonpb.AuditFilesResponse{}
-	return resp, proto.Unmarshal(payload, resp)
 }
 
 func (h auditHandover) serve(ctx context.Context, req *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
@@ -107,23 +89,4 @@ func (h auditHandover) unseal(ctx context.Context) (open bool) {
 		nodes, err := h.n.client.CurrentNodes(ctx)
 		return err == nil && slices.ContainsFunc(nodes, stays)
 	})
-}
-
-func (h auditHandover) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
-	req := &pontoonpb.AuditFilesRequest{}
-	if err := proto.Unmarshal(payload, req); err != nil {
-		reply(nil, status.Errorf(codes.InvalidArgument, "malformed request for audit files: %v", err))
-		return
-	}
-	started := h.n.support.Run(func(ctx context.Context) {
-		resp, err := h.serve(ctx, req)
-		if err != nil {
-			reply(nil, err)
-			return
-		}
-		reply(proto.Marshal(resp))
-	})
-	if !started {
-		reply(nil, &ids.UnavailableError{Reason: "the node is stopping"})
-	}
 }

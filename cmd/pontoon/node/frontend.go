@@ -424,7 +424,7 @@ func (f *frontend) stopPeers() {
 // close closes each service before those that it needs. Leases are revoked by transactions, and transactions
 // that are still being prepared are aborted through the client.
 func (f *frontend) close() error {
-	f.pieces.close()
+	f.pieces.tasks.Close()
 	return errors.Join(f.backup.Close(), f.source.Close(), f.leases.Close(), f.txns.Close(),
 		f.services.Close(), f.client.Close(), f.tracer.Close())
 }

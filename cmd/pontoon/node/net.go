@@ -1,19 +1,25 @@
 package node
 
 import (
+	"context"
 	"crypto/tls"
 	"fmt"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/goaway"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/mesh"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // newGRPCTransport creates the default transport, on the peer listeners.
@@ -132,4 +138,51 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	calls.Listen(m)
 	direct.OnDown(m.RouteLost)
 	return m, nil
+}
+
+// callPeer sends a protobuf request to a peer, and waits for the response.
+func callPeer[Response any, P protoPointer[Response]](
+	ctx context.Context, n *Node, to ids.NodeID, m transport.Method, req proto.Message, timeout time.Duration,
+) (P, error) {
+	payload, err := proto.Marshal(req)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	payload, err = transport.Call(ctx, n.net, to, m, payload)
+	if err != nil {
+		return nil, err
+	}
+	resp := P(new(Response))
+	return resp, proto.Unmarshal(payload, resp)
+}
+
+// servePeers is the other end of callPeer. It serves each request in a task of the group.
+func servePeers[Request any, P protoPointer[Request], Response proto.Message](
+	n *Node, m transport.Method, group *tasks.Group, serve func(context.Context, P) (Response, error),
+) {
+	n.net.Handle(m, func(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
+		req := P(new(Request))
+		if err := proto.Unmarshal(payload, req); err != nil {
+			reply(nil, status.Errorf(codes.InvalidArgument, "malformed %T: %v", req, err))
+			return
+		}
+		started := group.Run(func(ctx context.Context) {
+			resp, err := serve(ctx, req)
+			if err != nil {
+				reply(nil, err)
+				return
+			}
+			reply(proto.Marshal(resp))
+		})
+		if !started {
+			reply(nil, &ids.UnavailableError{Reason: "the node is stopping"})
+		}
+	})
+}
+
+type protoPointer[T any] interface {
+	*T
+	proto.Message
 }
