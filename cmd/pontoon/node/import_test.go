@@ -120,7 +120,7 @@ func TestImportSettings(t *testing.T) {
 		}
 		m.start()
 		m.ready(10 * time.Second)
-		if got, err := m.n.frontend.pieces.operatorSettings(t.Context()); err != nil || !reflect.DeepEqual(got, want) {
+		if got, err := m.n.operatorSettings(t.Context()); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("got %q, want %q: %v", got, want, err)
 		}
 	})

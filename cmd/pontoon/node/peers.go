@@ -54,6 +54,9 @@ func (p *peers) voters() []ids.NodeID { return p.List().Voters }
 // nameOf returns the name of a node, or its ID if the name is unknown.
 func (n *Node) nameOf(id ids.NodeID) string { return cmp.Or(n.peers.List().Node(id).Name, id.String()) }
 
+// reaches reports whether a node is this one, or has been heard from recently.
+func (n *Node) reaches(id ids.NodeID) bool { return id == n.id.Node || n.net.Alive(id) }
+
 // ids returns the nodes of the cluster, this one included.
 func (p *peers) ids() (out []ids.NodeID) {
 	for _, m := range p.known() {

@@ -31,8 +31,7 @@ func newPlacementAdmin(n *Node) placementAdmin { return placementAdmin{Client: n
 func (s placementAdmin) Judge(
 	ctx context.Context, queries pontoonpb.AdminServer, q *pontoonpb.PlanQuery,
 ) (*pontoonpb.PlanReply, error) {
-	connected := func(node ids.NodeID) bool { return node == s.n.id.Node || s.n.net.Alive(node) }
-	return nodechange.Judge{Cluster: queries, Connected: connected}.Check(ctx, q)
+	return nodechange.Judge{Cluster: queries, Connected: s.n.reaches}.Check(ctx, q)
 }
 
 func (s placementAdmin) PutSetting(ctx context.Context, name string, value []byte) error {
@@ -85,7 +84,7 @@ func (s placementAdmin) knownAlone() *overview.State {
 		founder := slices.ContainsFunc(n.id.Members, func(first bootstrap.Member) bool { return first.ID == m.ID })
 		c.Nodes = append(c.Nodes, balancer.Node{
 			ID: m.ID, Name: m.Name, Labels: m.Labels, State: balancer.NodeState(m.State),
-			Live: m.ID == n.id.Node || n.net.Alive(m.ID), Expected: m.DiskID == 0 && !founder,
+			Live: n.reaches(m.ID), Expected: m.DiskID == 0 && !founder,
 		})
 		state.Nodes = append(state.Nodes, overview.Node{Record: catalog.NodeToProto(m)})
 	}

@@ -15,7 +15,7 @@ func (f *frontend) newRecords() *records.Service {
 			return f.services.Tenants().TenantList(ctx, r)
 		},
 		CheckOwner: func(ctx context.Context, location string, settings map[string][]byte) error {
-			return f.pieces.checkOwner(ctx, location, settings)
+			return f.pieces.writer.CheckOwner(ctx, location, settings)
 		},
 	}
 }
