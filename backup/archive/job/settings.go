@@ -1,5 +1,5 @@
 // Package job makes the backups of a cluster: those on a schedule, and those that an operator asks for. Start
-// with Keeper.Run.
+// with Keeper.Run. Each node has a Writer for the files, and health.go has what status reports.
 //
 // What is asked for, and how far it is, are settings of the cluster. So every node knows them, and the node
 // of the next sequencer goes on. Older releases keep such settings without reading them.

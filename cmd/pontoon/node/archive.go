@@ -22,7 +22,7 @@ import (
 // archiver is a node's part in the cluster's backups. Every node writes pieces, and the sequencer's node also
 // schedules and coordinates the backups.
 type archiver struct {
-	writer *Writer
+	writer *job.Writer
 	keeper *job.Keeper
 	tasks  *tasks.Group // serves peers, and saves points in time
 }
@@ -57,11 +57,11 @@ func (f *frontend) openArchiver() *archiver {
 	n := f.n
 	a := &archiver{tasks: tasks.New(0)}
 	view := archiveView{f.cutView(), n.data.IO}
-	a.writer = NewWriter(WriterConfig{
+	a.writer = job.NewWriter(job.WriterConfig{
 		Self: n.id.Node, Name: n.cfg.Name, ClusterID: n.id.ClusterID, Cluster: view, Archive: n.cfg.Archive,
 		Memory: n.memory, Logger: n.log, Cuts: n.ranges.Cuts, LeaderOf: n.placement.LeaderOf, Alive: n.reaches,
 		Call: func(ctx context.Context, to ids.NodeID, t *pontoonpb.BackupWrite) (*pontoonpb.BackupPiece, error) {
-			return callPeer[pontoonpb.BackupPiece](ctx, n, to, transport.MethodBackup, t, PieceTimeout)
+			return callPeer[pontoonpb.BackupPiece](ctx, n, to, transport.MethodBackup, t, job.PieceTimeout)
 		},
 	})
 	leasesIn := func(ctx context.Context, span ids.Span) (out []archive.Lease, err error) {

@@ -62,7 +62,7 @@
 //	peers.go         what the node knows of the others, from the member list and from gossip
 //	memberlist.go    stores and follows that list; removal.go rejects peers, and handles their rejections
 //	members.go       etcd's changes of members, which cluster/membership implements
-//	backup.go        snapshots; archive.go has the node's part in scheduled backups
+//	backup.go        snapshots; archive.go connects backup/archive/job, which makes backups
 //	embedding.go     splits, merges and inspection of ranges, for programs that run a node
 //	adapters.go      what the services need of each other; placementadmin.go serves the operator's commands
 //	process.go       what operators and developers may ask of the process
