@@ -16,15 +16,6 @@ type peerAddr struct {
 	incarnation uint64
 }
 
-// hostsOf returns the addresses to dial for peer URLs. As in --join, the scheme is optional.
-func hostsOf(urls []string) (hosts []string) {
-	for _, u := range urls {
-		host, _ := listener.ParsePeer(u, false)
-		hosts = append(hosts, host)
-	}
-	return hosts
-}
-
 // noteGossip records the addresses that a process has gossiped, unless a newer one is known.
 func (p *peers) noteGossip(id ids.NodeID, urls []string, incarnation uint64) {
 	p.mu.Lock()
@@ -50,7 +41,7 @@ func (p *peers) urls(id ids.NodeID) []string {
 }
 
 func (p *peers) resolve(id ids.NodeID) (string, bool) {
-	if hosts := hostsOf(p.urls(id)); len(hosts) > 0 {
+	if hosts := Hosts(p.urls(id)); len(hosts) > 0 {
 		return hosts[0], true
 	}
 	return "", false
@@ -59,11 +50,11 @@ func (p *peers) resolve(id ids.NodeID) (string, bool) {
 // fallbacks returns a node's other advertised addresses, and then those from the flags. If a new one was reached only
 // after the node had registered, gossip has it first: the quorum that registers it may need that node.
 func (p *peers) fallbacks(id ids.NodeID) []string {
-	advertised, registered := hostsOf(p.urls(id)), p.List().Node(id).Incarnation
+	advertised, registered := Hosts(p.urls(id)), p.List().Node(id).Incarnation
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if a := p.gossiped[id]; a.incarnation == registered && len(advertised) > 0 {
-		advertised = append(advertised, hostsOf(a.urls)...)
+		advertised = append(advertised, Hosts(a.urls)...)
 	}
 	var hosts []string
 	for _, host := range slices.Concat(advertised, p.hints[id]) {
@@ -84,7 +75,7 @@ func (p *peers) secure(id ids.NodeID) (secure bool) {
 
 // lists reports whether the cluster knows a node at one of these URLs.
 func (p *peers) lists(id ids.NodeID, urls []string) bool {
-	return membership.SharesURL(hostsOf(p.urls(id)), hostsOf(urls))
+	return membership.SharesURL(Hosts(p.urls(id)), Hosts(urls))
 }
 
 func (p *peers) setHints(hints map[ids.NodeID][]string) {
@@ -98,15 +89,15 @@ func (p *peers) setHints(hints map[ids.NodeID][]string) {
 // address has changed too, so that its peers may be unable to find it.
 func (r *registrar) hintAddresses() {
 	n, hints := r.n, map[ids.NodeID][]string{}
-	members, unassigned := n.peers.List().Members(), hostsOf(n.cfg.Join)
+	members, unassigned := n.peers.List().Members(), Hosts(n.cfg.Join)
 	for _, listed := range n.cfg.InitialCluster {
 		if listed.Name != n.id.Name && !slices.ContainsFunc(members, func(m placement.NodeInfo) bool { return m.Name == listed.Name }) {
-			unassigned = append(unassigned, hostsOf(listed.PeerURLs)...)
+			unassigned = append(unassigned, Hosts(listed.PeerURLs)...)
 		}
 	}
 	for _, m := range members {
 		if i := slices.IndexFunc(n.cfg.InitialCluster, func(listed Member) bool { return listed.Name == m.Name }); i >= 0 {
-			hints[m.ID] = hostsOf(n.cfg.InitialCluster[i].PeerURLs)
+			hints[m.ID] = Hosts(n.cfg.InitialCluster[i].PeerURLs)
 		} else if r.left != nil {
 			hints[m.ID] = unassigned
 		}

@@ -42,9 +42,8 @@ func openGuard(n *Node) (err error) {
 		OnFatal: func(err error) { n.fail(fmt.Errorf("%s: %w", n.cfg.DataDir, err)) },
 	})
 	if err == nil {
-		n.registrar.prober = newProber(n)
 		n.problems.Watch(n.registrar.identityProblems)
-		n.problems.Watch(n.registrar.addressProblems)
+		n.problems.Watch(func() []*pontoonpb.Problem { return n.address.Problems(n.peers.List().Node(n.id.Node).PeerURLs) })
 	}
 	return err
 }
@@ -60,7 +59,7 @@ func (r *registrar) unadmitted() []string {
 // namesOldAddress reports whether --moved-from is about this move. The flag names the old address, so that it cannot
 // admit a later copy if it stays in the configuration.
 func namesOldAddress(c *Config, old []string) bool {
-	return membership.SharesURL(hostsOf(old), hostsOf(strings.Split(c.MovedFrom, ",")))
+	return membership.SharesURL(Hosts(old), Hosts(strings.Split(c.MovedFrom, ",")))
 }
 
 func (r *registrar) identityProblems() (out []*pontoonpb.Problem) {

@@ -29,7 +29,7 @@ func (s joinServer) Introduce(ctx context.Context, req *pontoonpb.IntroduceReque
 // Introduce serves the join request of a new node, and returns its identity.
 func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
 	if req.GetIdentify() {
-		return &pontoonpb.Introduction{Process: n.registrar.prober.process}, nil
+		return &pontoonpb.Introduction{Process: n.registrar.checker.Process()}, nil
 	}
 	if peer := ids.NodeID(req.GetMember()); req.GetDisk() != 0 {
 		if err := n.checkPeer(peer, req.GetDisk()); err != nil {

@@ -56,7 +56,7 @@ func (r *registrar) follow(l *memberlist.List) {
 	n.pace.SetNear(membership.SameZone(l.Nodes, n.id.Node)...)
 	n.members.NoteNodes(l.Nodes)
 	if self := l.Node(n.id.Node); self.Incarnation == n.incarnation { // an operator may have changed the URLs
-		n.address.set(self.PeerURLs)
+		n.address.Set(self.PeerURLs)
 		select {
 		case r.listChanged <- struct{}{}:
 		default:

@@ -8,27 +8,23 @@ package node
 
 import (
 	"cmp"
-	"context"
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/cluster/memberlist"
 	"github.com/pontoon-kv/pontoon/cluster/membership"
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"go.uber.org/zap"
 )
 
-// recheckInterval is the pause between two checks of an address that no peer has reached.
-const recheckInterval = 2 * time.Second
-
-// addressChange is what a process knows about its new peer URLs.
-type addressChange struct {
+// Address is what a process knows about its own peer URLs. The zero value is ready for Begin.
+type Address struct {
 	mu sync.Mutex
+	// urls are those that the cluster should know. There are none while a new one awaits its first check.
+	urls []string
 	// wanted has the URLs in the flags if they have changed, until they are registered or a member update overrides them.
 	wanted []string
 	// unchecked is set if wanted needs no peer's check. previous has the URLs that were registered before.
@@ -39,205 +35,125 @@ type addressChange struct {
 	failures map[string]error // of the last check, by URL
 }
 
+// Begin starts from the URLs that the cluster last knew. wanted has those in the flags if they have changed, and
+// unchecked is set if they need no peer's check.
+func (a *Address) Begin(last, wanted []string, unchecked bool) {
+	a.mu.Lock()
+	a.reached = slices.Clone(last)
+	a.wanted = wanted
+	a.unchecked = unchecked
+	a.mu.Unlock()
+	if urls, pending := a.Choose(last); len(pending) == 0 { // else gossip could undo a member update
+		a.Set(urls)
+	}
+}
+
+// Get returns the URLs that the cluster should know.
+func (a *Address) Get() []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.urls
+}
+
+// Set replaces the URLs that the cluster should know.
+func (a *Address) Set(urls []string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.urls = urls
+}
+
+// Hosts returns the addresses to dial for peer URLs. As in --join, the scheme is optional.
+func Hosts(urls []string) (hosts []string) {
+	for _, u := range urls {
+		host, _ := listener.ParsePeer(u, false)
+		hosts = append(hosts, host)
+	}
+	return hosts
+}
+
 // lacking returns the URLs whose hosts are not among the known ones. Another scheme is not another address: peers try both.
 func lacking(urls, known []string) []string {
 	return slices.DeleteFunc(slices.Clone(urls), func(u string) bool {
-		return membership.SharesURL(hostsOf([]string{u}), hostsOf(known))
+		return membership.SharesURL(Hosts([]string{u}), Hosts(known))
 	})
 }
 
-// choose returns the URLs to register in place of the listed ones, and the wanted ones that have to wait for a peer.
-func (c *addressChange) choose(listed []string) (urls, pending []string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.wanted == nil {
+// Choose returns the URLs to register in place of the listed ones, and the wanted ones that have to wait for a peer.
+func (a *Address) Choose(listed []string) (urls, pending []string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.wanted == nil {
 		return listed, nil
 	}
-	if pending = lacking(c.wanted, slices.Concat(listed, c.reached)); len(pending) == 0 || c.unchecked {
-		return c.wanted, nil
+	if pending = lacking(a.wanted, slices.Concat(listed, a.reached)); len(pending) == 0 || a.unchecked {
+		return a.wanted, nil
 	}
-	return slices.Concat(lacking(c.wanted, slices.Concat(listed, pending)), listed), pending
+	return slices.Concat(lacking(a.wanted, slices.Concat(listed, pending)), listed), pending
 }
 
-// follow takes a member list that is no older than the process. A node without peers needs no check, and a later member
+// Follow takes a member list that is no older than the process. A node without peers needs no check, and a later member
 // update takes precedence over the flags.
-func (c *addressChange) follow(l *memberlist.List, self placement.NodeInfo) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.previous == nil {
-		c.previous = self.PeerURLs
+func (a *Address) Follow(l *memberlist.List, self placement.NodeInfo) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.previous == nil {
+		a.previous = self.PeerURLs
 	}
-	c.unchecked = c.unchecked || !slices.ContainsFunc(l.Members(), func(m placement.NodeInfo) bool { return m.ID != self.ID && m.DiskID != 0 })
-	if len(lacking(self.PeerURLs, slices.Concat(c.previous, c.wanted))) > 0 {
-		c.wanted = nil
+	a.unchecked = a.unchecked || !slices.ContainsFunc(l.Members(), func(m placement.NodeInfo) bool { return m.ID != self.ID && m.DiskID != 0 })
+	if len(lacking(self.PeerURLs, slices.Concat(a.previous, a.wanted))) > 0 {
+		a.wanted = nil
+	}
+}
+
+// Registered notes that the node is registered at urls, and returns the URLs to store for the next start: those in the
+// flags. While some are pending, that start has to see them as new too, and the old flag has to restore the old URLs.
+func (a *Address) Registered(urls, pending, flags, stored []string) []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch {
+	case len(pending) == 0:
+		a.wanted = nil
+		return flags
+	case membership.SameURLs(urls, a.previous):
+		return stored
+	default:
+		return urls
 	}
 }
 
 // unreached returns the wanted and the listed URLs that are new, and at which no peer has reached the node.
-func (c *addressChange) unreached(listed []string) []string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return lacking(slices.Concat(listed, lacking(c.wanted, listed)), c.reached)
+func (a *Address) unreached(listed []string) []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return lacking(slices.Concat(listed, lacking(a.wanted, listed)), a.reached)
 }
 
 // note records the result of a check.
-func (c *addressChange) note(url string, failure error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (a *Address) note(url string, failure error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	if failure == nil {
-		c.reached = append(c.reached, url)
-		delete(c.failures, url)
-	} else if c.failures == nil {
-		c.failures = map[string]error{url: failure}
+		a.reached = append(a.reached, url)
+		delete(a.failures, url)
+	} else if a.failures == nil {
+		a.failures = map[string]error{url: failure}
 	} else {
-		c.failures[url] = failure
+		a.failures[url] = failure
 	}
 }
 
-func (c *addressChange) failure(url string) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.failures[url]
+func (a *Address) failure(url string) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.failures[url]
 }
 
-// listedURLs returns this node's peer URLs in its member list.
-func (r *registrar) listedURLs() []string { return r.n.peers.List().Node(r.n.id.Node).PeerURLs }
-
-// checkBeforeRegistration has the pending URLs checked. Registration has to wait while it returns an error.
-func (r *registrar) checkBeforeRegistration(ctx context.Context) error {
-	for refreshed := false; ; refreshed = true {
-		_, pending := r.change.choose(r.listedURLs())
-		if len(pending) == 0 {
-			return nil
-		}
-		err := r.check(ctx, pending)
-		if err == nil || refreshed {
-			return nil
-		}
-		// No peer has responded. Those that a quorum needs have done so once this read returns.
-		attempt, cancel := context.WithTimeout(ctx, registrationTimeout)
-		_, err = r.n.peers.Refresh(attempt)
-		if cancel(); err != nil {
-			return err
-		}
-	}
-}
-
-// check has a peer dial each URL, and records the results. It returns an error if no peer could try.
-func (r *registrar) check(ctx context.Context, urls []string) error {
-	for _, url := range urls {
-		failure, err := r.prober.ask(ctx, url)
-		if err != nil {
-			return err
-		}
-		r.noteCheck(url, failure)
-	}
-	return nil
-}
-
-func (r *registrar) noteCheck(url string, failure error) {
-	if failure == nil {
-		r.n.log.Info("a peer has reached this node at its new address", zap.String("peer-url", url))
-		r.accept(url)
-		return
-	}
-	if r.change.failure(url) == nil {
-		r.n.log.Warn("no peer has reached this node at its new address", zap.String("peer-url", url), zap.Error(failure))
-	}
-	r.change.note(url, failure)
-}
-
-func (r *registrar) accept(url string) {
-	r.change.note(url, nil)
-	urls, _ := r.change.choose(r.listedURLs())
-	r.n.address.set(urls) // gossip spreads them, because the quorum that registers them may need this node
-}
-
-// runAddressChecks checks new URLs until a peer has reached the node there, and registers those that waited for that.
-func (r *registrar) runAddressChecks(ctx context.Context) {
-	for {
-		var err error
-		unreached := r.change.unreached(r.listedURLs())
-		if !r.n.cfg.dialer().NoAddresses {
-			_ = r.check(ctx, unreached) // the next round asks again
-		}
-		if r.moved {
-			err = r.registerAddress(ctx)
-		}
-		var again <-chan time.Time
-		if err != nil || len(unreached) > 0 {
-			again = time.After(recheckInterval)
-		}
-		select {
-		case <-again:
-		case <-r.listChanged:
-			if !clock.Sleep(ctx, noticePeriod) { // lists change often while a cluster restarts
-				return
-			}
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-// registerAddress enters the URLs that have become valid since the process was registered.
-func (r *registrar) registerAddress(ctx context.Context) error {
-	n := r.n
-	ctx, cancel := context.WithTimeout(ctx, registrationTimeout)
-	defer cancel()
-	for l, current := n.peers.List(), false; ; current = true {
-		self := l.Node(n.id.Node)
-		r.change.follow(l, self)
-		urls, pending := r.change.choose(self.PeerURLs)
-		if membership.SameURLs(urls, self.PeerURLs) {
-			return r.saveIdentity(ctx, urls, pending)
-		}
-		if current { // a stale list could undo a member update
-			info := r.info()
-			info.PeerURLs, info.Labels = urls, nil // the catalog keeps the labels
-			if err := n.client.RegisterNode(ctx, info); err != nil {
-				return err
-			}
-		}
-		var err error
-		if l, err = n.peers.Refresh(ctx); err != nil {
-			return err
-		}
-	}
-}
-
-// saveIdentity stores the name and the flag's URLs once the node is registered at urls. While some are pending, the next
-// start has to see them as new too, and the old flag has to restore the old URLs.
-func (r *registrar) saveIdentity(ctx context.Context, urls, pending []string) error {
-	c, was, id := &r.change, r.stored.Load(), r.n.id
-	c.mu.Lock()
-	switch {
-	case len(pending) == 0:
-		c.wanted = nil
-	case membership.SameURLs(urls, c.previous):
-		id.Advertised = was.Advertised
-	default:
-		id.Advertised = urls
-	}
-	c.mu.Unlock()
-	if was.Name == id.Name && membership.SameURLs(was.Advertised, id.Advertised) {
-		return nil
-	}
-	r.stored.Store(&id)
-	err := r.n.peers.Save(context.WithoutCancel(ctx))
-	if err != nil {
-		r.stored.Store(was) // so that the next attempt saves it
-	}
-	return err
-}
-
-// addressProblems names the new URLs at which no peer has reached this node.
-func (r *registrar) addressProblems() (out []*pontoonpb.Problem) {
-	listed := r.listedURLs()
-	_, pending := r.change.choose(listed)
-	for _, url := range r.change.unreached(listed) {
+// Problems names the new URLs at which no peer has reached this node.
+func (a *Address) Problems(listed []string) (out []*pontoonpb.Problem) {
+	_, pending := a.Choose(listed)
+	for _, url := range a.unreached(listed) {
 		var p *pontoonpb.Problem
-		failure := r.change.failure(url)
+		failure := a.failure(url)
 		switch {
 		case slices.Contains(pending, url):
 			p = problem.AddressUnreached.New(

@@ -88,7 +88,7 @@ type Node struct {
 	rejectedBy  bootstrap.Rejections
 	pendingRaft bootstrap.PendingRaftMessages
 	registrar   registrar
-	address     address
+	address     Address
 	trust       trusts
 
 	run struct { // background loops
@@ -223,9 +223,7 @@ func (n *Node) openTransport() (err error) {
 		}
 	})
 	n.net.Handle(transport.MethodSnapshot, n.handleSnapshot)
-	if !n.cfg.dialer().NoAddresses { // otherwise a URL means nothing to this node
-		n.net.Handle(transport.MethodDialBack, n.registrar.prober.handle)
-	}
+	n.registrar.openChecker()
 	n.net.OnIncarnation(gossiper{n}.restarted)
 	gossiper{n}.open()
 	return nil

@@ -121,8 +121,7 @@ func (n *Node) openFirst(e *engines) error {
 	if n.boot != nil {
 		n.id = n.boot.Identity
 	}
-	n.address.set(urls)
-	n.registrar.change.reached = slices.Clone(urls)
+	n.address.Begin(urls, nil, false)
 	return err
 }
 

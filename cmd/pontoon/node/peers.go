@@ -121,7 +121,7 @@ func (g gossiper) hintLeader() {
 func (g gossiper) notice() gossip.Notice {
 	m := gossip.Notice{
 		Incarnation: g.n.incarnation,
-		PeerURLs:    g.n.address.get(), ClientURLs: urlStrings(g.n.cfg.AdvertiseClientURLs),
+		PeerURLs:    g.n.address.Get(), ClientURLs: urlStrings(g.n.cfg.AdvertiseClientURLs),
 	}
 	if g.n.client == nil {
 		return m // New has not finished

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cluster/readiness"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tokenclock"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -28,10 +28,9 @@ type registrar struct {
 	gate  *readiness.Gate
 	moved bool // the flags give the node a different address than at its last start
 	// left has the node's previous peer URLs if it has kept none of their addresses. It may then be a copy.
-	left   []string
-	change addressChange
-	prober *prober
-	// listChanged wakes runAddressChecks.
+	left    []string
+	checker *Checker
+	// listChanged wakes the checker.
 	listChanged chan struct{}
 	// registered is set once this process may be in the catalog. It belongs to runRegistration.
 	registered bool
@@ -47,24 +46,6 @@ const registrationTimeout = 5 * time.Second
 
 // If the disk has data, the --initial-… flags have no effect, as in etcd: the cluster may have grown since. Only the
 // name and the peer URLs of a node may change at a restart.
-
-// address has the node's peer URLs that the cluster should know. It is empty while a new one awaits its first check.
-type address struct {
-	mu   sync.Mutex
-	urls []string // guarded by mu
-}
-
-func (a *address) get() []string {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.urls
-}
-
-func (a *address) set(urls []string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.urls = urls
-}
 
 // restart adopts the identity of the data directory, with the name and the address that the flags give it.
 func (r *registrar) restart(id bootstrap.Identity) error {
@@ -84,18 +65,17 @@ func (r *registrar) restart(id bootstrap.Identity) error {
 		id.Advertised = last
 	}
 	changed := !membership.SameURLs(flags, id.Advertised) && !membership.SameURLs(flags, urlStrings(standard.AdvertisePeerURLs))
-	if changed && len(last) > 0 && !membership.SharesURL(hostsOf(last), hostsOf(flags)) {
+	if changed && len(last) > 0 && !membership.SharesURL(Hosts(last), Hosts(flags)) {
 		r.left = last
 	}
 	if last == nil {
 		last = flags
 	}
-	if r.change.reached = slices.Clone(last); changed {
-		r.change.wanted, r.change.unchecked = flags, namesOldAddress(c, last) || c.dialer().NoAddresses
+	var wanted []string
+	if changed {
+		wanted = flags
 	}
-	if urls, pending := r.change.choose(last); len(pending) == 0 { // else gossip could undo a member update
-		n.address.set(urls)
-	}
+	n.address.Begin(last, wanted, namesOldAddress(c, last) || c.dialer().NoAddresses)
 	r.stored.Store(new(id))
 	if c.Name != standard.Name {
 		id.Name = c.Name
@@ -109,7 +89,7 @@ func (r *registrar) restart(id bootstrap.Identity) error {
 func (r *registrar) info() placement.NodeInfo {
 	n := r.n
 	return placement.NodeInfo{
-		ID: n.id.Node, Name: n.id.Name, PeerURLs: n.address.get(),
+		ID: n.id.Node, Name: n.id.Name, PeerURLs: n.address.Get(),
 		ClientURLs: urlStrings(n.cfg.AdvertiseClientURLs), DiskID: n.id.DiskID, Incarnation: n.incarnation,
 		Labels: n.cfg.Labels, Features: catalog.Features(),
 	}
@@ -126,7 +106,7 @@ func (r *registrar) register(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	labels, urls, pending := n.cfg.Labels, n.address.get(), []string(nil)
+	labels, urls, pending := n.cfg.Labels, n.address.Get(), []string(nil)
 	if n.boot == nil {
 		l, err := n.peers.Refresh(ctx)
 		if err != nil {
@@ -140,13 +120,13 @@ func (r *registrar) register(ctx context.Context) error {
 			n.guard.Refuse(n.id.Node, "the cluster has registered a later start of this member")
 			return ErrRolledBack
 		}
-		if !r.moved && len(m.PeerURLs) > 0 && !membership.SameURLs(m.PeerURLs, n.address.get()) {
+		if !r.moved && len(m.PeerURLs) > 0 && !membership.SameURLs(m.PeerURLs, n.address.Get()) {
 			n.log.Info("this node is registered with another address, which takes precedence over --initial-advertise-peer-urls",
 				zap.Strings("peer-urls", m.PeerURLs))
 		}
-		if r.change.follow(l, m); r.moved || len(m.PeerURLs) > 0 {
-			urls, pending = r.change.choose(m.PeerURLs)
-			n.address.set(urls)
+		if n.address.Follow(l, m); r.moved || len(m.PeerURLs) > 0 {
+			urls, pending = n.address.Choose(m.PeerURLs)
+			n.address.Set(urls)
 		}
 	}
 	r.registered = true // even if the call fails, so that a retry does not take this entry for another process
@@ -168,6 +148,36 @@ func (r *registrar) register(ctx context.Context) error {
 	return err
 }
 
+// saveIdentity stores the name and the flag's URLs once the node is registered at urls.
+func (r *registrar) saveIdentity(ctx context.Context, urls, pending []string) error {
+	was, id := r.stored.Load(), r.n.id
+	id.Advertised = r.n.address.Registered(urls, pending, id.Advertised, was.Advertised)
+	if was.Name == id.Name && membership.SameURLs(was.Advertised, id.Advertised) {
+		return nil
+	}
+	r.stored.Store(&id)
+	err := r.n.peers.Save(context.WithoutCancel(ctx))
+	if err != nil {
+		r.stored.Store(was) // so that the next attempt saves it
+	}
+	return err
+}
+
+func (r *registrar) openChecker() {
+	n := r.n
+	r.checker = NewChecker(CheckerConfig{
+		Self: n.id.Node, Address: &n.address, Moved: r.moved, Members: n.peers.Keeper, Nodes: n.peers.ids, Name: n.nameOf,
+		Net: n.net, Dialer: n.cfg.dialer(), ListensWithTLS: slices.ContainsFunc(n.cfg.ListenPeerURLs, listener.Secure),
+		Register: func(ctx context.Context, urls []string) error {
+			info := r.info()
+			info.PeerURLs, info.Labels = urls, nil // the catalog keeps the labels
+			return n.client.RegisterNode(ctx, info)
+		},
+		Save:            r.saveIdentity,
+		ElectionTimeout: n.cfg.ElectionTimeout, RegistrationTimeout: registrationTimeout, Tasks: n.support, Logger: n.log,
+	})
+}
+
 // record returns this node's entry in the catalog, from a linearizable read.
 func (r *registrar) record(ctx context.Context) (m placement.NodeInfo, err error) {
 	l, err := r.n.peers.Refresh(ctx)
@@ -185,7 +195,7 @@ func (r *registrar) runRegistration(ctx context.Context) {
 	}
 	logged := time.Now()
 	for {
-		err := r.checkBeforeRegistration(ctx)
+		err := r.checker.CheckPending(ctx)
 		attempt, cancel := context.WithTimeout(ctx, registrationTimeout)
 		if err == nil {
 			err = r.register(attempt)
@@ -205,7 +215,7 @@ func (r *registrar) runRegistration(ctx context.Context) {
 			n.spawn(r.tokenClock.Run)
 			n.spawn(r.admitClients)
 			n.spawn(r.runTwinCheck)
-			n.spawn(r.runAddressChecks)
+			n.spawn(func(ctx context.Context) { r.checker.Run(ctx, r.listChanged) })
 			n.spawn(func(ctx context.Context) { runPublisher(ctx, n) })
 			n.peers.setHints(nil) // the flags may be years old
 			return
