@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/cluster/membership"
+	"github.com/pontoon-kv/pontoon/cluster/peerurl"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -41,7 +42,7 @@ func (p *peers) urls(id ids.NodeID) []string {
 }
 
 func (p *peers) resolve(id ids.NodeID) (string, bool) {
-	if hosts := Hosts(p.urls(id)); len(hosts) > 0 {
+	if hosts := peerurl.Hosts(p.urls(id)); len(hosts) > 0 {
 		return hosts[0], true
 	}
 	return "", false
@@ -50,11 +51,11 @@ func (p *peers) resolve(id ids.NodeID) (string, bool) {
 // fallbacks returns a node's other advertised addresses, and then those from the flags. If a new one was reached only
 // after the node had registered, gossip has it first: the quorum that registers it may need that node.
 func (p *peers) fallbacks(id ids.NodeID) []string {
-	advertised, registered := Hosts(p.urls(id)), p.List().Node(id).Incarnation
+	advertised, registered := peerurl.Hosts(p.urls(id)), p.List().Node(id).Incarnation
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if a := p.gossiped[id]; a.incarnation == registered && len(advertised) > 0 {
-		advertised = append(advertised, Hosts(a.urls)...)
+		advertised = append(advertised, peerurl.Hosts(a.urls)...)
 	}
 	var hosts []string
 	for _, host := range slices.Concat(advertised, p.hints[id]) {
@@ -75,7 +76,7 @@ func (p *peers) secure(id ids.NodeID) (secure bool) {
 
 // lists reports whether the cluster knows a node at one of these URLs.
 func (p *peers) lists(id ids.NodeID, urls []string) bool {
-	return membership.SharesURL(Hosts(p.urls(id)), Hosts(urls))
+	return membership.SharesURL(peerurl.Hosts(p.urls(id)), peerurl.Hosts(urls))
 }
 
 func (p *peers) setHints(hints map[ids.NodeID][]string) {
@@ -89,15 +90,15 @@ func (p *peers) setHints(hints map[ids.NodeID][]string) {
 // address has changed too, so that its peers may be unable to find it.
 func (r *registrar) hintAddresses() {
 	n, hints := r.n, map[ids.NodeID][]string{}
-	members, unassigned := n.peers.List().Members(), Hosts(n.cfg.Join)
+	members, unassigned := n.peers.List().Members(), peerurl.Hosts(n.cfg.Join)
 	for _, listed := range n.cfg.InitialCluster {
 		if listed.Name != n.id.Name && !slices.ContainsFunc(members, func(m placement.NodeInfo) bool { return m.Name == listed.Name }) {
-			unassigned = append(unassigned, Hosts(listed.PeerURLs)...)
+			unassigned = append(unassigned, peerurl.Hosts(listed.PeerURLs)...)
 		}
 	}
 	for _, m := range members {
 		if i := slices.IndexFunc(n.cfg.InitialCluster, func(listed Member) bool { return listed.Name == m.Name }); i >= 0 {
-			hints[m.ID] = Hosts(n.cfg.InitialCluster[i].PeerURLs)
+			hints[m.ID] = peerurl.Hosts(n.cfg.InitialCluster[i].PeerURLs)
 		} else if r.left != nil {
 			hints[m.ID] = unassigned
 		}

@@ -53,7 +53,7 @@
 //	open.go          opens the data directory, and joins a cluster if it is empty; rejoin.go handles that of a removed node
 //	bootstrap.go     creates a cluster, and join.go serves joining nodes, both with cluster/bootstrap
 //	discovery.go     reads the initial cluster from DNS
-//	registration.go  the node's entry in the catalog
+//	registration.go  the node's entry in the catalog; cluster/peerurl checks its new addresses
 //	readiness.go     when it serves clients, and when it reports that it is ready
 //	import.go        imports a history, and migrate.go an etcd's member/, both with cluster/migrate
 //	salvage.go       access to the node's own data after quorum is lost; recovery.go connects range recovery

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cluster/membership"
+	"github.com/pontoon-kv/pontoon/cluster/peerurl"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
@@ -59,7 +60,7 @@ func (r *registrar) unadmitted() []string {
 // namesOldAddress reports whether --moved-from is about this move. The flag names the old address, so that it cannot
 // admit a later copy if it stays in the configuration.
 func namesOldAddress(c *Config, old []string) bool {
-	return membership.SharesURL(Hosts(old), Hosts(strings.Split(c.MovedFrom, ",")))
+	return membership.SharesURL(peerurl.Hosts(old), peerurl.Hosts(strings.Split(c.MovedFrom, ",")))
 }
 
 func (r *registrar) identityProblems() (out []*pontoonpb.Problem) {

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cluster/kube"
 	"github.com/pontoon-kv/pontoon/cluster/membership"
+	"github.com/pontoon-kv/pontoon/cluster/peerurl"
 	"github.com/pontoon-kv/pontoon/cluster/readiness"
 	"github.com/pontoon-kv/pontoon/cluster/removal"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/authcache"
@@ -88,7 +89,7 @@ type Node struct {
 	rejectedBy  bootstrap.Rejections
 	pendingRaft bootstrap.PendingRaftMessages
 	registrar   registrar
-	address     Address
+	address     peerurl.Address
 	trust       trusts
 
 	run struct { // background loops

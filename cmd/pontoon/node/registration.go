@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cluster/membership"
+	"github.com/pontoon-kv/pontoon/cluster/peerurl"
 	"github.com/pontoon-kv/pontoon/cluster/readiness"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tokenclock"
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -29,7 +30,7 @@ type registrar struct {
 	moved bool // the flags give the node a different address than at its last start
 	// left has the node's previous peer URLs if it has kept none of their addresses. It may then be a copy.
 	left    []string
-	checker *Checker
+	checker *peerurl.Checker
 	// listChanged wakes the checker.
 	listChanged chan struct{}
 	// registered is set once this process may be in the catalog. It belongs to runRegistration.
@@ -65,7 +66,7 @@ func (r *registrar) restart(id bootstrap.Identity) error {
 		id.Advertised = last
 	}
 	changed := !membership.SameURLs(flags, id.Advertised) && !membership.SameURLs(flags, urlStrings(standard.AdvertisePeerURLs))
-	if changed && len(last) > 0 && !membership.SharesURL(Hosts(last), Hosts(flags)) {
+	if changed && len(last) > 0 && !membership.SharesURL(peerurl.Hosts(last), peerurl.Hosts(flags)) {
 		r.left = last
 	}
 	if last == nil {
@@ -165,7 +166,7 @@ func (r *registrar) saveIdentity(ctx context.Context, urls, pending []string) er
 
 func (r *registrar) openChecker() {
 	n := r.n
-	r.checker = NewChecker(CheckerConfig{
+	r.checker = peerurl.NewChecker(peerurl.CheckerConfig{
 		Self: n.id.Node, Address: &n.address, Moved: r.moved, Members: n.peers.Keeper, Nodes: n.peers.ids, Name: n.nameOf,
 		Net: n.net, Dialer: n.cfg.dialer(), ListensWithTLS: slices.ContainsFunc(n.cfg.ListenPeerURLs, listener.Secure),
 		Register: func(ctx context.Context, urls []string) error {

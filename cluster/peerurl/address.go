@@ -1,10 +1,11 @@
-package node
-
+// Package peerurl decides at which peer URLs a node is registered.
+//
 // Open connections outlive a change of address, so a wrong one would go unnoticed until the next network failure. New
 // peer URLs from the flags are therefore registered only once a peer has reached this process there. Those that an
 // operator vouches for, with a member update or --moved-from, are registered at once, and checked afterwards.
 //
-// This file decides which URLs to register, and reach.go has a peer dial them.
+// Address decides which URLs to register, and Checker has a peer dial them.
+package peerurl
 
 import (
 	"cmp"

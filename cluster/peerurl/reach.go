@@ -1,4 +1,4 @@
-package node
+package peerurl
 
 // This file finds out whether a peer reaches this process at a URL, over a new connection.
 
