@@ -48,20 +48,12 @@ func (s sender) NotSent(err error) bool { return errors.Is(err, transport.ErrNot
 func (s sender) Alive(n ids.NodeID) bool { return s.t.Alive(n) }
 
 // directory adapts the placement client to the range directory that packages router and api use.
-type directory struct{ c *placement.Client }
+type directory struct{ *placement.Client }
 
 var _ api.Directory = directory{}
 
 func (d directory) Descriptors(ctx context.Context) ([]*ids.Descriptor, error) {
-	return d.c.StaleDirectory(ctx)
-}
-
-func (d directory) Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error) {
-	return d.c.Lookup(ctx, spans)
-}
-
-func (d directory) Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, error) {
-	return d.c.Range(ctx, id)
+	return d.StaleDirectory(ctx)
 }
 
 // clusterView is package api's view of the cluster as a whole.

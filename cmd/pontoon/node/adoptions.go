@@ -64,7 +64,7 @@ func (f *frontend) confirmFence(ctx context.Context, name string, value []byte) 
 func (n *Node) reachesQuorum() bool {
 	voters, reached := n.peers.voters(), 0
 	for _, id := range voters {
-		if id == n.id.Node || n.net.Alive(id) {
+		if n.reaches(id) {
 			reached++
 		}
 	}

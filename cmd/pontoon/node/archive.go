@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup/archive"
@@ -45,12 +44,6 @@ func (v archiveView) Versions(
 		_ = job.Pace(ctx, len(ev.Key)+len(ev.Value)) // the read itself fails when ctx ends
 		return fn(ev)
 	})
-}
-
-func (v archiveView) MoveHold(
-	ctx context.Context, id uint64, to ids.Revision, ttl time.Duration, note string,
-) error {
-	return v.placement.MoveHold(ctx, id, to, ttl, note)
 }
 
 func (f *frontend) openArchiver() *archiver {

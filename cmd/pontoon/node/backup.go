@@ -11,7 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/undecided"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router"
@@ -63,14 +62,21 @@ func (f *frontend) backupConfig() backup.Config {
 // cutView gives package backup the view of the cluster that it needs for a consistent snapshot.
 type cutView struct {
 	*rangefeed.Source
-	placement *placement.Client
-	ranges    *router.Client
+	holds
+	ranges *router.Client
+}
+
+// holds is the part of *placement.Client that protects a revision from compaction.
+type holds interface {
+	PutHold(ctx context.Context, id uint64, ttl time.Duration, note string) (ids.Revision, error)
+	MoveHold(ctx context.Context, id uint64, to ids.Revision, ttl time.Duration, note string) error
+	EndHold(ctx context.Context, id uint64) error
 }
 
 var _ backup.Cluster = cutView{}
 
 func (f *frontend) cutView() cutView {
-	return cutView{Source: f.source, placement: f.n.client, ranges: f.client}
+	return cutView{Source: f.source, holds: f.n.client, ranges: f.client}
 }
 
 // lockPatience is how long Resolved waits for transactions before it reports their locks.
@@ -109,14 +115,6 @@ func lockedSpan(c *router.Claimed, at ids.Revision) (span ids.Span) {
 	}
 	return span
 }
-
-func (v cutView) PutHold(
-	ctx context.Context, id uint64, ttl time.Duration, note string,
-) (ids.Revision, error) {
-	return v.placement.PutHold(ctx, id, ttl, note)
-}
-
-func (v cutView) EndHold(ctx context.Context, id uint64) error { return v.placement.EndHold(ctx, id) }
 
 // memberRecords returns the members as etcd stores them.
 func (c clusterView) memberRecords(ctx context.Context) (out []etcdfile.Record, err error) {
