@@ -1,34 +1,17 @@
 package placement
 
 import (
-	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // adoptions acts on the settings of pontoon adopt.
 type adoptions struct {
-	version   uint64 // of the settings that closed is from
-	closed    []*pontoonpb.SettingRecord
 	proposeAt time.Duration // when a higher ceiling may be proposed again
-}
-
-// closedSpans returns the settings that every node's gate needs.
-func (a *adoptions) closedSpans(k *catalog.Catalog) []*pontoonpb.SettingRecord {
-	if a.version != k.SettingsVersion() {
-		a.version, a.closed = k.SettingsVersion(), nil
-		for name, value := range k.Settings() {
-			if len(value) > 0 && strings.HasPrefix(name, gate.ClosedSetting) {
-				a.closed = append(a.closed, &pontoonpb.SettingRecord{Name: name, Value: value})
-			}
-		}
-	}
-	return a.closed
 }
 
 // skipRevisions moves the sequencer to the minimum revision as a failover would: it raises the ceiling, and then begins

@@ -1,15 +1,14 @@
 package placement
 
 import (
-	"context"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/revision/decider"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
-	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/prometheus/client_golang/prometheus"
@@ -45,20 +44,12 @@ type Config struct {
 	LeaseDuration time.Duration
 	Proof         Proof
 	Transport     transport.Transport
-	// Seen reports whether other nodes have heard from a node. It must not block.
-	Seen func(ids.NodeID) bool
 	// OnMembership is called when Service.StaleMembership may have changed. It must not block.
 	OnMembership func()
 	// Unforgotten passes an outcome to the recovery of transactions. It must not block.
 	Unforgotten func(decider.Unforgotten)
-	// InheritAudit copies the audit files of a leaving node to another. The node is removed only once that succeeds.
-	InheritAudit func(context.Context, AuditCopy) error
-	// AuditSealTime is for how long a final copy keeps its source from serving audited calls.
-	AuditSealTime time.Duration
-	// Executor executes the steps that the balance plans while this replica leads.
-	// Balance has the values of settings that the operator has not set.
-	Executor   Executor
-	Balance    balancer.Settings
+	// Control configures the planning of this replica while it leads. New sets the fields that are also here.
+	Control    control.Config
 	Logger     *zap.Logger
 	Registerer prometheus.Registerer
 }

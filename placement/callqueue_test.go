@@ -6,6 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -26,7 +27,7 @@ func previewsAreBounded(t *testing.T) {
 		s.call(&pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_Plan{Plan: q}}, func(_ *pontoonpb.PlacementReply, err error) { answer <- err })
 		return <-answer
 	}
-	settings := []*pontoonpb.SettingRecord{{Name: BalanceSetting}}
+	settings := []*pontoonpb.SettingRecord{{Name: setting.Balance}}
 	previews := []*pontoonpb.PlanQuery{
 		{Suppose: &pontoonpb.SetNodeState{Node: 1}}, {SupposeSettings: settings}, {Rules: &pontoonpb.RuleQuery{Suppose: settings}},
 	}

@@ -2,6 +2,7 @@ package placement
 
 import (
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -43,7 +44,7 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		return
 	}
 	if r := c.GetReport(); r != nil {
-		done(s.report(r))
+		done(s.control.Report(r))
 		return
 	}
 	if err := s.requireFeatures(catalog.Required(c)); err != nil {
@@ -54,27 +55,17 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		s.servePlan(q, done)
 		return
 	}
-	if shown, ok, err := s.show(c); ok {
+	if shown, ok, err := s.control.Show(c); ok {
 		done(&pontoonpb.PlacementReply{Shown: shown}, err)
 		return
 	}
-	if c.GetFinishUpgrade() != nil {
-		if err := s.mayFinish(); err != nil {
-			done(nil, err)
-			return
-		}
-		c = &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_FinishUpgrade{
-			FinishUpgrade: &pontoonpb.FinishUpgrade{Features: catalog.Features()}}}
-	}
-	if err := s.checkSettingsOf(c); err != nil {
+	if err := s.control.Admit(c); err != nil {
 		done(nil, err)
 		return
 	}
-	if set := c.GetSetNodeState(); len(set.GetLabels()) > 0 {
-		if _, err := s.relabeled(set); err != nil { // so that invalid labels never enter the log
-			done(nil, err)
-			return
-		}
+	if c.GetFinishUpgrade() != nil {
+		c = &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_FinishUpgrade{
+			FinishUpgrade: &pontoonpb.FinishUpgrade{Features: catalog.Features()}}}
 	}
 	command := commandOf(c)
 	if command == nil {
@@ -86,9 +77,6 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 			done(&pontoonpb.PlacementReply{SettingsChecked: true}, r.Err)
 		}})
 		return
-	}
-	if n := c.GetRegisterNode(); n != nil {
-		s.reports.registering(s.cfg.Clock.Now(), n)
 	}
 	s.proposeAsync(command, func(r catalog.Result) {
 		if r.Err != nil && r.AuthFence == 0 {
@@ -103,33 +91,13 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 	})
 }
 
-func (s *Service) checkSettingsOf(c *pontoonpb.PlacementCall) error {
-	for _, set := range c.GetSettingsCondition().GetMore() {
-		if err := s.checkSetting(set); err != nil {
-			return err
-		}
-	}
-	if set := c.GetPutSetting(); set != nil {
-		return s.checkSetting(set)
-	}
-	for name, value := range c.GetAuth().GetSettings() {
-		if err := s.checkSetting(&pontoonpb.SettingRecord{Name: name, Value: value}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // servePlan answers a plan query, in the background if it is a preview.
 func (s *Service) servePlan(q *pontoonpb.PlanQuery, done func(*pontoonpb.PlacementReply, error)) {
 	answer := func() {
-		reply := &pontoonpb.PlacementReply{}
-		done(reply, s.protect(func() (err error) {
-			reply.Plan, err = s.answerPlan(q)
-			return err
-		}))
+		plan, err := s.control.Plan(q)
+		done(&pontoonpb.PlacementReply{Plan: plan}, err)
 	}
-	if !isPreview(q) {
+	if !control.IsPreview(q) {
 		answer()
 		return
 	}
@@ -142,26 +110,6 @@ func (s *Service) servePlan(q *pontoonpb.PlanQuery, done func(*pontoonpb.Placeme
 			done(nil, r.Err)
 		}
 	}})
-}
-
-// isPreview reports whether a query needs a forecast of the whole cluster, which costs up to a hundred plans.
-func isPreview(q *pontoonpb.PlanQuery) bool {
-	return q.GetSuppose() != nil || len(q.GetSupposeSettings()) > 0 || len(q.GetRules().GetSuppose()) > 0
-}
-
-// answerPlan serves a query for the plan, or for the preview of a command.
-func (s *Service) answerPlan(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
-	switch set := q.GetSuppose(); {
-	case isPreview(q) && s.leads() && !s.warmedUp():
-		return nil, s.notLeader() // the caller retries: without reports, any data would seem to fit
-	case q.GetSupposeJob() != nil:
-		return s.checkJob(catalog.JobFromProto(q.GetSupposeJob()))
-	case len(set.GetLabels()) > 0:
-		return s.previewLabels(set)
-	}
-	p, err := s.explain(q)
-	s.reports.countPending(p.GetJobs())
-	return p, err
 }
 
 func commandOf(c *pontoonpb.PlacementCall) *pontoonpb.PlacementCommand {

@@ -40,7 +40,7 @@ func (c *Client) FinishUpgrade(ctx context.Context) error {
 	}
 	err := c.RequireFeatures(ctx, catalog.Features()...)
 	if status.Code(err) == codes.FailedPrecondition { // the leader knows only its own features, and has reported success
-		return refused("the placement leader runs an older release: upgrade all nodes first")
+		return status.Error(codes.FailedPrecondition, "pontoon: the placement leader runs an older release: upgrade all nodes first")
 	}
 	return err
 }

@@ -3,13 +3,14 @@
 //
 // The group replicates the cluster's catalog: the nodes, the directory of ranges, the settings, the jobs of
 // operators and the logical compaction floor. Its leader has two more tasks. It is the sequencer, which gives
-// out the revisions of the cluster. It also plans where replicas and leaders of ranges should be.
+// out the revisions of the cluster. It also plans where replicas and leaders of ranges should be, but none of that code
+// is in this package: see package control.
 //
 //	every node                          nodes with a replica of range 1
 //
 //	range leaders ── Join ──► Client ── exchange ──► Service ─► sequencer.Machine: counter, registrations
 //	other callers ── calls ─► Client ── call ──────► Service ─► log of range 1 ─► catalog.Catalog
-//	reports of the node ────► Client ── Report ────► Service ─► balancer.Plan ─► steps ─► agent
+//	reports of the node ────► Client ── Report ────► Service ─► control.Service ─► steps ─► agent
 //
 // # What the caller has to do
 //
@@ -25,7 +26,7 @@
 //	exchange.go      exchangeServer: how the sequencer responds, and how it proves that it leads
 //	service.go       the replica; statemachine.go applies its log; calls.go serves calls to the catalog
 //	decisions.go     the batches of cross-range transactions that the group decides
-//	balance.go       plans and their steps; reports.go has the reports of the nodes; explain.go shows plans
+//	control.go       what package control sees of the replica
 //
 // # This folder
 //
@@ -35,6 +36,7 @@
 //	sequencer  the protocol between Client and Service
 //	balancer   plans splits, merges and moves; split.go decides when a range is split
 //	simulate   tries those plans on a cluster in memory
+//	control    the leader's planning loop, jobs, quotas and status
 //	agent      the half of placement that every node has: it makes the reports and executes the steps
 //	inventory  how a node and the leader compare the node's replicas
 //	rule       placement rules

@@ -30,15 +30,6 @@ var (
 		"Age of a history hold as seen by the placement leader, or 0 on other nodes.", holdLabels, nil)
 	descDecisions = prometheus.NewDesc("pontoon_txn_placement_bytes",
 		"Size of the transaction batches that the placement leader is deciding or still stores, or 0 on other nodes.", nil, nil)
-	descQuota = prometheus.NewDesc("pontoon_quota_used_ratio",
-		"Fraction of a quota in use, by its most used limit. Reported only by the placement leader. "+
-			"The label is the ID in pontoon quota list.",
-		[]string{"quota"}, nil)
-	descSteps = prometheus.NewDesc("pontoon_balance_steps_total",
-		"Rebalancing steps that succeeded while this node was the placement leader, by scheduler or operator.", []string{"cause"}, nil)
-	descCopied = prometheus.NewDesc("pontoon_balance_copied_bytes_total",
-		"Size of the ranges for which this node, as the placement leader, added a replica, by scheduler or operator.",
-		[]string{"cause"}, nil)
 )
 
 func newServiceMetrics(r prometheus.Registerer, s *Service) *serviceMetrics {
@@ -53,11 +44,11 @@ func newServiceMetrics(r prometheus.Registerer, s *Service) *serviceMetrics {
 func (m *serviceMetrics) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descServing, descEpoch, descLease, descIssued, descServed, descRefused, descCeilings, descSuperseded, descSessions,
-		descRegistered, descFloor, descHold, descHoldAge, descQuota, descRanges, descNodes, descMayFail, descPaused,
-		descFatalPairs, descQuotaBytes, descQuotaKeys, descQuotaLeases, descDecisions, descSteps, descCopied,
+		descRegistered, descFloor, descHold, descHoldAge, descDecisions,
 	} {
 		ch <- d
 	}
+	m.service.control.Describe(ch)
 }
 
 // Collect implements prometheus.Collector.
@@ -83,14 +74,7 @@ func (m *serviceMetrics) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(descHold, prometheus.GaugeValue, float64(h.Revision), labels...)
 		ch <- prometheus.MustNewConstMetric(descHoldAge, prometheus.GaugeValue, ages[i].Seconds(), labels...)
 	}
-	if s.leads() {
-		collectQuotas(ch, s.reports.quotaUse())
-		s.findings.collect(ch)
-	}
-	for cause, t := range s.stepCounts.ByCause() {
-		ch <- prometheus.MustNewConstMetric(descSteps, prometheus.CounterValue, float64(t.Steps), cause)
-		ch <- prometheus.MustNewConstMetric(descCopied, prometheus.CounterValue, float64(t.Bytes), cause)
-	}
+	s.control.Collect(ch)
 	gauge := func(d *prometheus.Desc, v float64) { ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v) }
 	count := func(d *prometheus.Desc, v uint64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(v))

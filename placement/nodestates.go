@@ -77,17 +77,6 @@ func (c *Client) checkLeftAlone(ctx context.Context, change *pontoonpb.ChangeNod
 	return nil
 }
 
-// nodeStates returns the states in the catalog. The planner's differ for nodes that have not started.
-func (s *Service) nodeStates() map[ids.NodeID]pontoonpb.NodeState {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	states := map[ids.NodeID]pontoonpb.NodeState{}
-	for _, n := range s.mu.catalog.Nodes() {
-		states[n.ID] = n.State
-	}
-	return states
-}
-
 func nodeStatesCommand(change *pontoonpb.ChangeNodeStates) *pontoonpb.PlacementCommand {
 	return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_ChangeNodeStates{ChangeNodeStates: change}}
 }

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
-	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -119,14 +118,6 @@ func TestOneOfConcurrentNodeChangesWins(t *testing.T) {
 			t.Errorf("the accepted changes give the states %v, want one drained node", want)
 		}
 		c.wantStates(want...)
-	})
-}
-
-// TestRemovalLosesAgainstUndrain: the leader has decided to remove a node that is back in service by now.
-func TestRemovalLosesAgainstUndrain(t *testing.T) {
-	duringAndAfterUpgrade(t, func(t *testing.T, c *cluster) {
-		c.nodes[c.sequencer()].service.remove(balancer.Node{ID: 3})
-		c.wantStates(up, up, up)
 	})
 }
 

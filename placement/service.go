@@ -14,8 +14,8 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/placement/internal/session"
-	"github.com/pontoon-kv/pontoon/placement/internal/steplog"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -71,13 +71,9 @@ type Service struct {
 
 		membersIndex uint64 // see Membership.Index
 	}
-	reports    reports
-	findings   findings
-	decisions  decisions
-	retirement retirement
-	session    atomic.Pointer[session.Session] // of this node's client, if it has one
-
-	stepCounts steplog.Counters // of all leaderships of this process
+	control   *control.Service
+	decisions decisions
+	session   atomic.Pointer[session.Session] // of this node's client, if it has one
 
 	// The group's worker owns these.
 	state   storage.RangeState
@@ -88,7 +84,6 @@ type Service struct {
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 	done   sync.WaitGroup
-	steps  sync.WaitGroup // rebalancing steps and the retirement in flight
 }
 
 // proposal is a command from a caller that waits to be proposed, a change of the group's own replicas, a linearizable read,
@@ -149,8 +144,8 @@ func New(cfg Config) (*Service, error) {
 	if cfg.Node == 0 || cfg.Engine == nil || cfg.Clock == nil || cfg.Transport == nil {
 		return nil, errors.New("placement: Config needs Node, Engine, Clock and Transport")
 	}
-	if cfg.Seen == nil || cfg.OnMembership == nil || cfg.Unforgotten == nil || cfg.Executor == nil || cfg.InheritAudit == nil {
-		return nil, errors.New("placement: Config needs Seen, OnMembership, Unforgotten, Executor and InheritAudit")
+	if cfg.OnMembership == nil || cfg.Unforgotten == nil {
+		return nil, errors.New("placement: Config needs OnMembership and Unforgotten")
 	}
 	if cfg.LeaseDuration == 0 {
 		cfg.LeaseDuration = defaultLease
@@ -159,6 +154,10 @@ func New(cfg Config) (*Service, error) {
 		cfg.Logger = zap.NewNop()
 	}
 	s := &Service{cfg: cfg, log: cfg.Logger, waiters: map[uint64]waiter{}}
+	var err error
+	if s.control, err = newControl(s); err != nil {
+		return nil, err
+	}
 	s.reads.waiting = map[string]func(catalog.Result){}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	if err := s.load(); err != nil {
@@ -313,10 +312,7 @@ func (s *Service) Start(g *multiraft.Group) {
 	if period := s.cfg.LeaseDuration / 10; !g.ScheduleTicks(period) {
 		s.done.Go(func() { s.keepTime(g, period) })
 	}
-	s.done.Go(func() {
-		defer s.steps.Wait()
-		s.runBalance(s.ctx, g)
-	})
+	s.done.Go(func() { s.control.Run(s.ctx, func() bool { return s.seq.group.Load() == g }) })
 }
 
 // keepTime schedules the worker if the group's own ticks are too rare.
@@ -336,6 +332,12 @@ func (s *Service) keepTime(g *multiraft.Group, period time.Duration) {
 			}
 		}
 	}
+}
+
+func (s *Service) leads() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.mu.leading && !s.mu.closed && !s.mu.releasing
 }
 
 func (s *Service) keeps(g *multiraft.Group) (here, leading bool) {
@@ -483,7 +485,7 @@ const keepFor = 10
 // stopSequencer ends the epoch of this node's sequencer cleanly. stopped is false if this node is not the
 // sequencer.
 func (s *Service) stopSequencer(ctx context.Context) (stopped bool, err error) {
-	s.save(true) // committed before the release below, so the next leader has every step
+	s.control.Save(true) // committed before the release below, so the next leader has every step
 	s.drainDecisions(ctx)
 	var c sequencer.Command
 	s.seq.with(func(m *sequencer.Machine) { c, stopped = m.Release() })

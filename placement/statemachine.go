@@ -162,7 +162,7 @@ func (s stateMachine) Changed(g *multiraft.Group, st multiraft.Status) {
 		leader, _ = s.state.Descriptor.NodeOf(st.Leader)
 	}
 	if leading && !s.mu.leading {
-		s.reports.forget()
+		s.control.Elected()
 	}
 	s.mu.leader, s.mu.leading = leader, leading
 	if !s.mu.closed {
@@ -336,7 +336,7 @@ func (s stateMachine) applyLocked(
 		setsStates := c.GetSetNodeState() != nil || c.GetChangeNodeStates() != nil
 		if len(records) > 0 && (c.GetRegisterNode() != nil || c.GetAddNode() != nil || setsStates) {
 			s.membershipChangedLocked(e.GetIndex())
-			s.retirement.noteNodeChange(c)
+			s.control.NodesChanged(c)
 		}
 		if len(records) > 0 && c.GetFinishUpgrade() != nil {
 			s.log.Info("the cluster has enabled features", zap.Strings("features", s.mu.catalog.InForce()))

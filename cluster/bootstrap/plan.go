@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/text/flagerr"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -140,7 +141,7 @@ func (p *Plan) settings() map[string][]byte {
 	if p.factor == 0 {
 		return nil
 	}
-	return map[string][]byte{placement.BalanceSetting: fmt.Appendf(nil, `{"replicas":%d}`, p.factor)}
+	return map[string][]byte{setting.Balance: fmt.Appendf(nil, `{"replicas":%d}`, p.factor)}
 }
 
 // memberID computes a member ID as etcd does: the first 8 bytes of a hash over the sorted peer URLs and the

@@ -9,9 +9,10 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -87,7 +88,7 @@ func countStaying(preview *pontoonpb.PlanReply, named []uint64) (staying, live i
 // asks for. The default factor may shrink with the cluster, but not because some of the remaining nodes are down.
 func checkReplicasKept(preview *pontoonpb.PlanReply, named []uint64, settings map[string][]byte) error {
 	staying, live := countStaying(preview, named)
-	set, _ := placement.SettingsOf(balancer.Settings{}, settings[placement.BalanceSetting], nil) // the cluster ignores invalid values too
+	set, _ := control.SettingsOf(balancer.Settings{}, settings[setting.Balance], nil) // the cluster ignores invalid values too
 	rules := rule.FromSettings(settings).All()
 	if !slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Prefix == "" }) {
 		rules = append(rules, &rule.Rule{})
@@ -119,7 +120,7 @@ func keepsReplicas(preview *pontoonpb.PlanReply, prefix string, live int) bool {
 }
 
 func (c *change) noteFactor(settings map[string][]byte) {
-	if set, _ := placement.SettingsOf(balancer.Settings{}, settings[placement.BalanceSetting], nil); set.Replicas > 0 {
+	if set, _ := control.SettingsOf(balancer.Settings{}, settings[setting.Balance], nil); set.Replicas > 0 {
 		return // the factor is fixed, so any node can replace these
 	}
 	if note := factorNote(c.preview.Nodes, c.request, c.preview.GetFaultTolerance().GetRules()); note != "" {

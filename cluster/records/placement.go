@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/placement/setting"
@@ -28,7 +28,7 @@ const safeReplicas = 3
 
 // plannerSettings returns some stored settings as placement reads them.
 func plannerSettings(stored map[string][]byte) balancer.Settings {
-	set, _ := placement.SettingsOf(balancer.Settings{}, stored[setting.Balance], nil) // invalid fields are ignored
+	set, _ := control.SettingsOf(balancer.Settings{}, stored[setting.Balance], nil) // invalid fields are ignored
 	set.FollowMembers = string(stored[setting.Replication]) == setting.FollowMembers
 	set.Rules = rule.FromSettings(stored)
 	return set

@@ -7,9 +7,10 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
-	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -28,7 +29,7 @@ const (
 
 // runSettings follows the cluster's settings: the alarms, where leaders belong, and the rate of snapshots.
 func (a *Agent) runSettings(ctx context.Context) {
-	read := a.placement.FollowSettings(overview.CorruptPrefix, rule.SettingPrefix, placement.BalanceSetting, placement.LeadersSetting)
+	read := a.placement.FollowSettings(overview.CorruptPrefix, rule.SettingPrefix, setting.Balance, setting.Leaders)
 	for more := true; more; more = clock.Sleep(ctx, checkEvery/2) {
 		attempt, cancel := context.WithTimeout(ctx, checkEvery/2)
 		all, err := read(attempt)
@@ -36,8 +37,8 @@ func (a *Agent) runSettings(ctx context.Context) {
 		if err == nil {
 			a.alarms.setCorrupt(a.deps.CorruptAlarms(all))
 			// Errors in the settings are ignored here, because the placement leader reports them.
-			raw, choice := all[placement.BalanceSetting], all[placement.LeadersSetting]
-			set, _ := placement.SettingsOf(a.cfg.Balance, raw, choice)
+			raw, choice := all[setting.Balance], all[setting.Leaders]
+			set, _ := control.SettingsOf(a.cfg.Balance, raw, choice)
 			a.leadership.rules.Store(rule.FromSettings(all))
 			a.colocation.Store(colocationMode(&set))
 			a.deps.SetSnapshotRate(int64(set.SnapshotRate))

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -36,7 +36,7 @@ func (a *Agent) Execute(
 		transfer := &pontoonpb.TransferRequest{Key: d.Span.Start, To: uint64(s.Node)}
 		reply, err = a.client.ChangeRange(ctx, d.Span.Start, transfer)
 	case balancer.AddLearner, balancer.Promote, balancer.RemoveReplica:
-		reply, err = a.client.ChangeRange(ctx, d.Span.Start, placement.ReplicaRequest(s))
+		reply, err = a.client.ChangeRange(ctx, d.Span.Start, control.ReplicaRequest(s))
 	default:
 		return nil, fmt.Errorf("unsupported step kind %v", s.Kind)
 	}

@@ -52,7 +52,7 @@ func (f *frontend) openArchiver() *archiver {
 	view := archiveView{f.cutView(), n.data.IO}
 	a.writer = job.NewWriter(job.WriterConfig{
 		Self: n.id.Node, Name: n.cfg.Name, ClusterID: n.id.ClusterID, Cluster: view, Archive: n.cfg.Archive,
-		Memory: n.memory, Logger: n.log, Cuts: n.ranges.Cuts, LeaderOf: n.placement.LeaderOf, Alive: n.reaches,
+		Memory: n.memory, Logger: n.log, Cuts: n.ranges.Cuts, LeaderOf: n.placement.Control().LeaderOf, Alive: n.reaches,
 		Call: func(ctx context.Context, to ids.NodeID, t *pontoonpb.BackupWrite) (*pontoonpb.BackupPiece, error) {
 			return callPeer[pontoonpb.BackupPiece](ctx, n, to, transport.MethodBackup, t, job.PieceTimeout)
 		},

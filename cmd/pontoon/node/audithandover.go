@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
@@ -23,7 +24,7 @@ const (
 	auditCopyTimeout = 5 * time.Minute
 	// unsealPoll is how often a sealed node checks whether its decommission was canceled.
 	unsealPoll = 200 * time.Millisecond
-	// auditUnreadableCode stands for placement.ErrAuditUnreadable between nodes.
+	// auditUnreadableCode stands for control.ErrAuditUnreadable between nodes.
 	auditUnreadableCode = codes.Aborted
 )
 
@@ -31,14 +32,14 @@ const (
 type auditHandover struct{ n *Node }
 
 // inherit implements placement.Config.InheritAudit.
-func (h auditHandover) inherit(ctx context.Context, c placement.AuditCopy) error {
+func (h auditHandover) inherit(ctx context.Context, c control.AuditCopy) error {
 	if c.To == h.n.id.Node {
 		return h.copyHere(ctx, c.From, c.Final)
 	}
 	req := &pontoonpb.AuditFilesRequest{InheritFrom: uint64(c.From), Final: c.Final}
 	_, err := callPeer[pontoonpb.AuditFilesResponse](ctx, h.n, c.To, transport.MethodAuditFiles, req, auditCopyTimeout)
 	if status.Code(err) == auditUnreadableCode {
-		return fmt.Errorf("%w from %s", placement.ErrAuditUnreadable, h.n.nameOf(c.To))
+		return fmt.Errorf("%w from %s", control.ErrAuditUnreadable, h.n.nameOf(c.To))
 	}
 	return err
 }
@@ -48,7 +49,7 @@ func (h auditHandover) copyHere(ctx context.Context, from ids.NodeID, final bool
 	source := func(ctx context.Context, req *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
 		resp, err := callPeer[pontoonpb.AuditFilesResponse](ctx, h.n, from, transport.MethodAuditFiles, req, auditChunkTimeout)
 		if err != nil {
-			return nil, fmt.Errorf("%w: %w", placement.ErrAuditUnreadable, err)
+			return nil, fmt.Errorf("%w: %w", control.ErrAuditUnreadable, err)
 		}
 		return resp, nil
 	}
@@ -65,7 +66,7 @@ func (h auditHandover) serve(ctx context.Context, req *pontoonpb.AuditFilesReque
 	ctx, cancel := context.WithTimeout(ctx, auditCopyTimeout)
 	defer cancel()
 	err := h.copyHere(ctx, ids.NodeID(req.InheritFrom), req.Final)
-	if errors.Is(err, placement.ErrAuditUnreadable) {
+	if errors.Is(err, control.ErrAuditUnreadable) {
 		return nil, status.Error(auditUnreadableCode, err.Error())
 	}
 	return &pontoonpb.AuditFilesResponse{}, err

@@ -36,7 +36,7 @@ func (n *Node) PutSetting(ctx context.Context, name string, value []byte) error 
 	return n.client.PutSetting(ctx, name, value)
 }
 
-// executor implements placement.Executor.
+// executor implements control.Executor.
 type executor struct{ n *Node }
 
 func (e executor) Execute(

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -97,7 +97,7 @@ func TestPromoteAtOnce(t *testing.T) {
 				t.Fatalf("%s: %v", m.cfg.Name, err)
 			}
 		}
-		g.set(placement.BalanceSetting, `{"paused":{"replicas":true}}`)
+		g.set(setting.Balance, `{"paused":{"replicas":true}}`)
 		m := g.add(3, true)
 		m.ready(10 * time.Second)
 		began := time.Now()

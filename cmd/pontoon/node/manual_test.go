@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -187,7 +188,7 @@ func TestPresplitAndMerge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := operate(t, "abcabc", nil)
 		set := fmt.Sprintf(`{"replicas": 3, "mergeAfter": %d, "paused": {%q: true}}`, time.Second, balancer.Replicas)
-		noError(t, o.node().PutSetting(o.ctx, placement.BalanceSetting, []byte(set)))
+		noError(t, o.node().PutSetting(o.ctx, setting.Balance, []byte(set)))
 		checked(o.admin().RangeSplit(o.ctx, &pontoonpb.RangeSplitRequest{Key: []byte("p"), Temporary: true, KeepSeconds: 60}))
 		keys := strings.Fields("p p1 p2 p3 p4 p5 p6 p7 q")
 		for _, key := range keys[1:] {

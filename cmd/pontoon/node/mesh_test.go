@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 )
 
 // TestUnreachableLeader builds the chain edge – relay – sequencer – leader. The node at the edge reaches the
@@ -15,7 +15,7 @@ func TestUnreachableLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes, net := startNetwork(t, 4)
 		settings := `{"leaderPolicy": 1, "paused": {"drain": true, "leaders": true}}` // 1: spread
-		if err := nodes[0].client.PutSetting(t.Context(), placement.BalanceSetting, []byte(settings)); err != nil {
+		if err := nodes[0].client.PutSetting(t.Context(), setting.Balance, []byte(settings)); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(10 * time.Second) // until the agents have read the settings

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -54,7 +54,7 @@ func TestMovesAreOnRecord(t *testing.T) {
 		gone := o.machine(leaving)
 		moved := []string{"moved from " + gone.cfg.Name + " to ", "(decommission: "}
 		configure := func(value string) {
-			checked(o.admin().SettingPut(o.ctx, &pontoonpb.SettingRecord{Name: placement.BalanceSetting, Value: []byte(value)}))
+			checked(o.admin().SettingPut(o.ctx, &pontoonpb.SettingRecord{Name: setting.Balance, Value: []byte(value)}))
 		}
 		configure(`{"Replicas": 3, "Paused": {"decommission": true}}`)
 		o.setState(leaving, pontoonpb.NodeState_NODE_LEAVING)

@@ -36,6 +36,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/agent"
 	"github.com/pontoon-kv/pontoon/placement/agent/reconcile"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/placement/gossip"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -307,9 +308,12 @@ func (n *Node) openPlacement() (err error) {
 	n.net.Handle(transport.MethodProve, proveHandler(n))
 	n.placement, err = placement.New(placement.Config{
 		Node: n.id.Node, Engine: n.placementEngine, Clock: c.Clock, LeaseDuration: c.ElectionTimeout, Proof: proof,
-		Transport: n.net, Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(), Wall: n.wall,
-		Unforgotten: n.recoverDecision, OnMembership: n.peers.Wake, InheritAudit: auditHandover{n}.inherit,
-		AuditSealTime: audit.SealTime, Logger: n.log, Registerer: c.Registerer,
+		Transport: n.net, Wall: n.wall, Unforgotten: n.recoverDecision, OnMembership: n.peers.Wake,
+		Logger: n.log, Registerer: c.Registerer,
+		Control: control.Config{
+			Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(),
+			InheritAudit: auditHandover{n}.inherit, AuditSealTime: audit.SealTime,
+		},
 	})
 	if err != nil {
 		return err

@@ -75,7 +75,7 @@ func (s placementAdmin) RangesAlone(r *pontoonpb.RangesRequest) (*pontoonpb.Rang
 // replica, and otherwise its own ranges.
 func (s placementAdmin) knownAlone() *overview.State {
 	n := s.n
-	if state, ok := n.placement.Alone(); ok {
+	if state, ok := n.placement.Control().Alone(); ok {
 		return state
 	}
 	c := &balancer.Cluster{Now: n.cfg.Clock.Now(), Settings: n.cfg.balance()}

@@ -18,7 +18,9 @@ import (
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
@@ -268,8 +270,8 @@ func (r *registrar) logAdvice(ctx context.Context) {
 		return
 	}
 	var c balancer.Cluster
-	c.Settings, _ = placement.SettingsOf(n.cfg.balance(), all[placement.BalanceSetting], nil)
-	c.Settings.FollowMembers = string(all[placement.ReplicationSetting]) == placement.FollowMembers
+	c.Settings, _ = control.SettingsOf(n.cfg.balance(), all[setting.Balance], nil)
+	c.Settings.FollowMembers = string(all[setting.Replication]) == setting.FollowMembers
 	for _, m := range nodes {
 		c.Nodes = append(c.Nodes, balancer.Node{Labels: m.Labels, State: balancer.NodeState(m.State)})
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -133,7 +133,7 @@ func TestMembersWaitForTheirVotes(t *testing.T) {
 		if has, _ := held(t, g.ms[0].n, learner.n.ID()); has != 3 || !learner.n.placement.Present() {
 			t.Errorf("the learner has %d of 3 groups", has)
 		}
-		g.set(placement.BalanceSetting, `{"paused":{"finish":true}}`)
+		g.set(setting.Balance, `{"paused":{"finish":true}}`)
 		wantError(t, g.promote(learner), "balance resume")
 		voter := g.add(2, false)
 		time.Sleep(5 * time.Second)
@@ -143,7 +143,7 @@ func TestMembersWaitForTheirVotes(t *testing.T) {
 		if voter.n.isReady() {
 			t.Error("a member without votes is ready")
 		}
-		g.set(placement.BalanceSetting, `{}`)
+		g.set(setting.Balance, `{}`)
 		voter.ready(10 * time.Second)
 		if err := g.promote(learner); err != nil {
 			t.Errorf("the retry: %v", err)
@@ -245,11 +245,11 @@ func TestFactorIsKept(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		g.wantVoters(2, 3)
-		g.set(placement.ReplicationSetting, "")
-		g.set(placement.BalanceSetting, "{}")
+		g.set(setting.Replication, "")
+		g.set(setting.Balance, "{}")
 		time.Sleep(5 * time.Second)
 		g.wantVoters(3, 3)
-		g.set(placement.ReplicationSetting, placement.FollowMembers)
+		g.set(setting.Replication, setting.FollowMembers)
 		time.Sleep(5 * time.Second)
 		g.wantVoters(4, 4)
 	})

@@ -6,12 +6,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 func (o *operated) setBalance(value string) {
-	checked(o.admin().SettingPut(o.ctx, &pontoonpb.SettingRecord{Name: placement.BalanceSetting, Value: []byte(value)}))
+	checked(o.admin().SettingPut(o.ctx, &pontoonpb.SettingRecord{Name: setting.Balance, Value: []byte(value)}))
 }
 
 // TestSnapshotRateSetting: the setting speeds up a copy that is running, and without it the flag applies again.

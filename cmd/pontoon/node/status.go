@@ -21,7 +21,7 @@ func watchProblems(n *Node) {
 	}
 	n.problems.Watch(func() []*pontoonpb.Problem { return overview.SpaceProblems(n.data) })
 	n.problems.WatchError(n.audit.Err, problem.AuditStopped, "the last audit records were lost", "DIRECTORY", n.cfg.AuditDir())
-	n.problems.WatchError(n.placement.RetirementErr, problem.AuditHandover,
+	n.problems.WatchError(n.placement.Control().RetirementErr, problem.AuditHandover,
 		"a decommission waits, because its audit files could not be copied")
 	n.problems.WatchError(n.memory.Shortage, problem.MemoryExhausted, "requests are being refused for lack of memory")
 	if n.cfg.Lines != nil {

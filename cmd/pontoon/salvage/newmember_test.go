@@ -11,7 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
-	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -21,7 +21,7 @@ func TestSaveDuringMemberAdd(t *testing.T) {
 		c := start(t, 3)
 		c.put(t, "k1", "the saved value")
 		first, peer := c.nodes[0], url.URL{Scheme: "http", Host: "10.0.0.4:2380"}
-		if err := first.PutSetting(t.Context(), placement.BalanceSetting, []byte(`{"paused":{"finish":true}}`)); err != nil {
+		if err := first.PutSetting(t.Context(), setting.Balance, []byte(`{"paused":{"finish":true}}`)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := first.AddMember(t.Context(), "", []string{peer.String()}); err != nil {

@@ -13,7 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/placement/setting"
@@ -167,7 +166,7 @@ func (s clusterSettings) Print(w io.Writer, wide bool) error {
 	for _, name := range slices.Sorted(maps.Keys(s)) {
 		t.Row(name, fmt.Sprintf("%s", s[name]))
 	}
-	if err := t.End(); err != nil || s[setting.Replication] != placement.FollowMembers {
+	if err := t.End(); err != nil || s[setting.Replication] != setting.FollowMembers {
 		return err
 	}
 	_, err := fmt.Fprintln(w, "\nreplication=members: as in etcd, each member adds a replica, up to 5 or the rebalancing "+

@@ -14,8 +14,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cluster/nodechange"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -367,7 +367,7 @@ func (f unjudged) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.Pl
 	p.FaultTolerance = &pontoonpb.FaultTolerance{Nodes: p.Tolerance, Text: humanize.Count(p.Tolerance, "node failure")}
 	if len(q.SupposeSettings) > 0 {
 		p.FaultToleranceAfter = &pontoonpb.FaultTolerance{Nodes: p.Tolerance}
-		if set, _ := placement.SettingsOf(balancer.Settings{}, q.SupposeSettings[0].Value, nil); set.Replicas == 1 || set.Replicas == 2 {
+		if set, _ := control.SettingsOf(balancer.Settings{}, q.SupposeSettings[0].Value, nil); set.Replicas == 1 || set.Replicas == 2 {
 			p.FaultToleranceAfter.Nodes = 0
 		}
 	}

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/balancer/link"
 	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
+	"github.com/pontoon-kv/pontoon/placement/control"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/placement/simulate"
@@ -46,9 +46,9 @@ func liveCluster(ctx context.Context, a *cli.Conn) (*balancer.Cluster, error) {
 	c.Links = link.Findings{At: time.Now(), Links: link.Parse(all[setting.Links])}
 	defaults := balancer.Settings{LeaderPolicy: balancer.LeadersAuto}
 	// The cluster ignores invalid values too.
-	c.Settings, _ = placement.SettingsOf(defaults, all[placement.BalanceSetting], all[placement.LeadersSetting])
+	c.Settings, _ = control.SettingsOf(defaults, all[setting.Balance], all[setting.Leaders])
 	c.Settings.Rules = rule.FromSettings(all)
-	c.Settings.FollowMembers = string(all[placement.ReplicationSetting]) == placement.FollowMembers
+	c.Settings.FollowMembers = string(all[setting.Replication]) == setting.FollowMembers
 	for q := (&pontoonpb.RangesRequest{Limit: 500}); ; {
 		page, err := a.Ranges(ctx, q)
 		if err != nil {
