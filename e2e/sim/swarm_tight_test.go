@@ -5,6 +5,7 @@ package sim
 import (
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -28,6 +29,8 @@ func prepareTightRanges(s *swarm) {
 }
 
 func setTightThresholds() {
+	threshold.Set("balancer.rangeKiB", 16)        // with less, a range outgrows the limit before a node can ask for half of it
+	threshold.Set("link.samplesMin", math.MaxInt) // the swarm's Txns would link its keys, which are then not halved
 	threshold.Set("snapshot.smallBytes", tightSnapshotBytes)
 	threshold.Set("raftlog.missedPercent", 0)
 	threshold.Set("raftlog.spareBytesMax", 256)

@@ -7,17 +7,19 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/observe/cost"
 	"github.com/pontoon-kv/pontoon/internal/observe/crossing"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 const (
 	// windowMax limits the recent samples. So a span is noticed only if it gets about 1% of the cluster's samples.
 	windowMax = 4096
-	// samplesMin is the least number of samples on which a span is judged.
-	samplesMin = 32
 	// reviewWithin is the longest time for which the findings of a review are reused.
 	reviewWithin = time.Hour
 )
+
+// samplesMin is the least number of samples on which a span is judged. A simulation raises it to find no links.
+var samplesMin = threshold.New("link.samplesMin", 32, 32)
 
 // Range is a range of user keys, as its leader has reported it.
 type Range struct {

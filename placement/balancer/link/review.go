@@ -36,7 +36,7 @@ func (r *review) appendContinued(links Links, old Link) Links {
 	for _, part := range r.cutAtFixed(r.overlapping(old.Span)) {
 		l := old
 		l.Span = r.span(part)
-		if v, ok := r.judge(part, l.counted); ok && v.newSamples >= samplesMin {
+		if v, ok := r.judge(part, l.counted); ok && v.newSamples >= samplesMin.Get() {
 			l.addEvidence(r.now, v.newWrites, v.newCrossing)
 			l.counted = r.newest
 		}

@@ -118,7 +118,7 @@ func (v *verdict) margin(share float64) float64 {
 // little is known about its writes or its data.
 func (t *tally) judge(r run, counted uint64) (v verdict, ok bool) {
 	samples := t.samplesOf(r)
-	if len(samples) < samplesMin {
+	if len(samples) < samplesMin.Get() {
 		return v, false
 	}
 	keys := t.middleKeys(r)
