@@ -72,7 +72,7 @@ func TestChangeFindsUpgradedNode(t *testing.T) {
 	if got := runLine(t, "balance pause hot --yes", old); !strings.Contains(got, "binary of the node's release\nexit code 1") {
 		t.Errorf("without an upgraded node: %s", got)
 	}
-	if got := runLine(t, "balance pause hot --yes", old+","+upgraded); !strings.HasSuffix(got, "Done.\n") {
+	if got := runLine(t, "balance pause hot --yes", old+","+upgraded); !strings.Contains(got, "Done.\n") || strings.Contains(got, "exit code") {
 		t.Errorf("with an upgraded node: %s", got)
 	}
 }
