@@ -16,7 +16,7 @@ import (
 // A conditional put of settings is checked by the leader, and logged as plain puts. So it needs no feature, and the replicas
 // of every release agree. That is safe because a Raft entry commits only after exactly the entries that preceded it in its
 // leader's log, whoever leads by then. The leader therefore checks the condition only while it has applied all of those that
-// change settings.
+// change settings. Until an upgrade is finished, it checks the states of nodes in the same way (nodestates.go).
 
 // ErrSettingsChanged says that the condition of PutSettingsIf does not hold, and that nothing was put.
 var ErrSettingsChanged = status.Error(codes.FailedPrecondition, "pontoon: the settings have changed meanwhile")
@@ -47,47 +47,61 @@ func (c *Client) PutSettingsIf(
 
 // proposeSettings proposes the puts of a conditional proposal, if its condition holds.
 func (s stateMachine) proposeSettings(g *multiraft.Group, p proposal) {
-	if err := s.checkCondition(p.condition); err != nil {
-		p.done(catalog.Result{Err: err})
+	s.mu.Lock()
+	stored := s.mu.catalog.Settings()
+	s.mu.Unlock()
+	var conflict error
+	if !bytes.Equal(setting.Digest(stored, p.condition.Prefixes), p.condition.Digest) {
+		conflict = ErrSettingsChanged
+	}
+	commands := []*pontoonpb.PlacementCommand{p.command}
+	for _, set := range p.condition.More {
+		commands = append(commands, &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{PutSetting: set}})
+	}
+	s.proposeUnless(g, conflict, commands, p.done)
+}
+
+// proposeUnless appends commands as consecutive entries, unless the caller has found a conflict in the catalog. done gets
+// the result of the last one: Apply rejects the others only for a reason that they share.
+func (s stateMachine) proposeUnless(g *multiraft.Group, conflict error, commands []*pontoonpb.PlacementCommand, done func(catalog.Result)) {
+	if !s.catalogIsCurrent() {
+		done(catalog.Result{Err: s.notLeader()}) // the caller retries
 		return
 	}
-	puts := append([]*pontoonpb.SettingRecord{p.command.GetPutSetting()}, p.condition.More...)
+	if conflict != nil {
+		done(catalog.Result{Err: conflict})
+		return
+	}
 	failure := s.notLeader()
-	for i, set := range puts {
-		index, err := g.Propose(marshalCommand(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{PutSetting: set}}))
+	for i, command := range commands {
+		index, err := g.Propose(marshalCommand(command))
 		if err != nil {
-			p.done(catalog.Result{Err: failure})
+			done(catalog.Result{Err: failure})
 			return
 		}
 		failure = errUnknown
-		w := waiter{term: s.term, settings: true, done: func(catalog.Result) {}}
-		if i == len(puts)-1 { // Apply rejects one of several puts only for their common tenant
-			w.done = p.done
+		w := waiter{term: s.term, affectsConditions: true, done: func(catalog.Result) {}}
+		if i == len(commands)-1 {
+			w.done = done
 		}
 		s.waiters[index] = w
 	}
 }
 
-// checkCondition returns ErrSettingsChanged if a condition does not hold at the end of the log. While that is unknown, it
-// returns an error that the client retries.
-func (s stateMachine) checkCondition(c *pontoonpb.SettingsCondition) error {
+// catalogIsCurrent reports whether the catalog has every entry of the log that may affect a condition.
+func (s stateMachine) catalogIsCurrent() bool {
 	if s.state.Applied.Term != s.term { // entries of an earlier leader may be pending
-		return s.notLeader()
+		return false
 	}
 	for _, w := range s.waiters {
-		if w.settings {
-			return s.notLeader()
+		if w.affectsConditions {
+			return false
 		}
 	}
-	s.mu.Lock()
-	stored := s.mu.catalog.Settings()
-	s.mu.Unlock()
-	if !bytes.Equal(setting.Digest(stored, c.Prefixes), c.Digest) {
-		return ErrSettingsChanged
-	}
-	return nil
+	return true
 }
 
-func changesSettings(c *pontoonpb.PlacementCommand) bool {
-	return c.GetPutSetting() != nil || len(c.GetAuth().GetSettings()) > 0
+func affectsConditions(c *pontoonpb.PlacementCommand) bool {
+	changesSettings := c.GetPutSetting() != nil || len(c.GetAuth().GetSettings()) > 0
+	return changesSettings || c.GetSetNodeState() != nil
 }

@@ -66,12 +66,11 @@ func TestConditionalPut(t *testing.T) {
 // TestNewLeaderDefersCondition: its log may end with puts of its predecessor that it has not applied.
 func TestNewLeaderDefersCondition(t *testing.T) {
 	s := &Service{term: 2}
-	s.mu.catalog = catalog.New(catalog.Bootstrap{})
-	prefixes := []string{"a"}
-	condition := &pontoonpb.SettingsCondition{Prefixes: prefixes, Digest: setting.Digest(nil, prefixes)}
-	for applied, holds := range map[uint64]bool{1: false, 2: true} {
+	for applied, judged := range map[uint64]bool{1: false, 2: true} {
 		s.state.Applied.Term = applied
-		if err := (stateMachine{s}).checkCondition(condition); (err == nil) != holds {
+		var err error
+		stateMachine{s}.proposeUnless(nil, ErrSettingsChanged, nil, func(r catalog.Result) { err = r.Err })
+		if errors.Is(err, ErrSettingsChanged) != judged {
 			t.Errorf("with an applied entry of term %d: %v", applied, err)
 		}
 	}

@@ -89,43 +89,14 @@ func (s stateMachine) proposeNodeStates(g *multiraft.Group, p proposal) {
 	replicasCheck := s.mu.catalog.Has(catalog.FeatureConditionalStates)
 	conflict := s.mu.catalog.CheckNodeStates(change)
 	s.mu.Unlock()
-	switch {
-	case replicasCheck:
+	if replicasCheck {
 		s.proposeCommand(g, p)
-	case s.nodeStatesInFlight():
-		p.done(catalog.Result{Err: s.notLeader()}) // the caller retries
-	case conflict != nil:
-		p.done(catalog.Result{Err: conflict})
-	default:
-		s.proposeEachState(g, change, p.done)
+		return
 	}
-}
-
-// nodeStatesInFlight reports whether the log may have a change of node states that the catalog lacks.
-func (s stateMachine) nodeStatesInFlight() bool {
-	for _, w := range s.waiters {
-		if w.nodeState {
-			return true
-		}
-	}
-	return s.state.Applied.Term != s.term
-}
-
-// proposeEachState appends consecutive entries, so no other change comes between them.
-func (s stateMachine) proposeEachState(g *multiraft.Group, change *pontoonpb.ChangeNodeStates, done func(catalog.Result)) {
-	var last uint64
+	var commands []*pontoonpb.PlacementCommand
 	for _, node := range change.Nodes {
 		one := &pontoonpb.PlacementCommand_SetNodeState{SetNodeState: &pontoonpb.SetNodeState{Node: node, State: change.State}}
-		index, err := g.Propose(marshalCommand(&pontoonpb.PlacementCommand{Kind: one}))
-		if err != nil && last == 0 {
-			done(catalog.Result{Err: s.notLeader()})
-			return
-		}
-		if err != nil {
-			done(catalog.Result{Err: errUnknown})
-			return
-		}
-		last = index
+		commands = append(commands, &pontoonpb.PlacementCommand{Kind: one})
 	}
-	s.waiters[last] = waiter{term: s.term, nodeState: true, done: done}
+	s.proposeUnless(g, conflict, commands, p.done)
 }

@@ -100,11 +100,11 @@ type proposal struct {
 
 // waiter waits for a log entry to be applied.
 type waiter struct {
-	term      uint64
-	replicas  bool // the entry is expected to be a configuration change
-	nodeState bool // the entry sets the state of a node without a condition
-	settings  bool // the entry may change settings
-	done      func(catalog.Result)
+	term     uint64
+	replicas bool // the entry is expected to be a configuration change
+	done     func(catalog.Result)
+
+	affectsConditions bool // the entry may change settings or the state of a node; see catalogIsCurrent
 }
 
 // errUnknown is the outcome of a proposal if its leader's term ended first.

@@ -110,9 +110,7 @@ func (s stateMachine) proposeCommand(g *multiraft.Group, p proposal) {
 		p.done(catalog.Result{Err: s.notLeader()})
 		return
 	}
-	s.waiters[index] = waiter{
-		term: s.term, nodeState: p.command.GetSetNodeState() != nil, settings: changesSettings(p.command), done: p.done,
-	}
+	s.waiters[index] = waiter{term: s.term, affectsConditions: affectsConditions(p.command), done: p.done}
 }
 
 func (s stateMachine) proposeReplicas(g *multiraft.Group, p proposal) {
