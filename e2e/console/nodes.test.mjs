@@ -91,11 +91,11 @@ test('a drained node is called safe to stop, and stopping it does not return it 
   await press(button(page, 'Drain'))
   await dialog.locator('.good', { hasText: 'n3 is drained and safe to stop' }).waitFor()
   await review(page, 'drained')
-  await until('the event of the drain', async () => (await events()).includes('n3 is drained'))
+  await until('the event of the drain', async () => (await events()).includes('the drain of n3 has begun'))
   await cluster.kill(cluster.node('n3'))
   await until('the event of the stop', async () => (await events()).includes('n3 is unreachable'))
   await show(page, cluster.url, 'overview')
-  await page.getByText('n3 is drained').first().waitFor()
+  await page.getByText('the drain of n3 has begun').first().waitFor()
   assert.doesNotMatch(await page.locator('main').textContent(), /back in service/)
 })
 

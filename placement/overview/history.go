@@ -86,7 +86,7 @@ var problemEvents = map[string][2]string{
 	problem.FewReplicas.Name:    {"ranges are under-replicated", "all ranges are fully replicated"},
 	problem.NoMargin.Name:       {"no fault tolerance left", "fault tolerance restored"},
 	problem.DomainFatal.Name:    {"the loss of one failure domain would cost quorum", "quorum no longer depends on one failure domain"},
-	problem.NodeDrained.Name:    {"%s is drained", "%s is back in service"},
+	problem.NodeDrained.Name:    {"the drain of %s has begun", "%s is back in service"},
 }
 
 // Update compares the state with that of the last call, and returns the events in between, oldest first.
