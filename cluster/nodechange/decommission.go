@@ -103,7 +103,7 @@ func checkReplicasKept(preview *pontoonpb.PlanReply, named []uint64, settings ma
 			source, command = "the rule for "+r.String(), "rule set"
 		}
 		return fmt.Errorf("%s asks for %d replicas, but only %s would remain. Nothing was changed; add or restart nodes, "+
-			"lower the replicas with pontoon %s, or pass --force", source, wanted, humanize.Count(live, "live node"), command)
+			"lower the replicas with pontoon %s, or pass --force as root", source, wanted, humanize.Count(live, "live node"), command)
 	}
 	return nil
 }
