@@ -28,7 +28,7 @@ var reasons = [bulk.Reasons]struct{ name, text string }{
 	bulk.Differs:  {"differs", "with another value, which --overwrite replaces"},
 	bulk.Newer:    {"written", "written after the command's first start, which only a later run would change"},
 	bulk.Outdated: {"outdated", "written since the dump"},
-	bulk.Deleted:  {"deleted", "deleted by another client"},
+	bulk.Deleted:  {"deleted", "deleted by another client, or never in this cluster"},
 	bulk.Leased:   {"leased", "that another client has put with a lease"},
 	bulk.Revived:  {"revived", "created again just after a deletion by another client, which may have to be repeated"},
 }
