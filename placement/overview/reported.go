@@ -84,9 +84,15 @@ const allWell = "All is well."
 
 // addWarnings appends warnings to an overview, and corrects its verdict.
 func addWarnings(out *pontoonpb.OverviewResponse, warnings ...*pontoonpb.Problem) {
-	if out.Warnings = append(out.Warnings, warnings...); out.Verdict == allWell && len(out.Warnings) > 0 {
-		out.Verdict = "No problems, but " + humanize.GroupedCount(len(out.Warnings), "warning") + "."
+	onlyCounts := out.Verdict == allWell || out.Verdict == warningsVerdict(len(out.Warnings))
+	out.Warnings = append(out.Warnings, warnings...)
+	if onlyCounts && len(out.Warnings) > 0 {
+		out.Verdict = warningsVerdict(len(out.Warnings))
 	}
+}
+
+func warningsVerdict(warnings int) string {
+	return "No problems, but " + humanize.GroupedCount(warnings, "warning") + "."
 }
 
 // explainUnreachable adds the reason that the first live node gives for not reaching a node.
