@@ -46,7 +46,7 @@ func (r *Result) Register(cmd *cobra.Command) {
 		}
 		out, errs := cmd.OutOrStdout(), cmd.ErrOrStderr()
 		var said strings.Builder
-		cmd.SetOut(term.Unbroken(io.MultiWriter(term.Raw(errs), &said)))
+		cmd.SetOut(term.Unbroken(io.MultiWriter(errs, &said)))
 		err := run(cmd, args)
 		if err != nil {
 			delete(r.fields, applied)
