@@ -40,7 +40,7 @@ func TestNamespaceCommands(t *testing.T) {
 		{"set blue /blue/ --dry-run", 0, "nothing was changed"},
 		{"set blue /blue/ --dry-run", 0, "(?s)unable to renew its existing leases.*Leases affected: 0,"},
 		{"remove blue --yes", 1, "has no namespace"},
-		{"set blue /blue/ --yes", 0, `has the namespace "/blue/".\n$`},
+		{"set blue /blue/ --yes", 0, `has the namespace "/blue/".\nCluster: .*\n$`},
 		{"set blue /blue/", 0, "already has"},
 		{"set root /r/ --dry-run", 1, "role root"},
 		{"set green /blue/x/ --dry-run", 1, "overlaps"},

@@ -127,7 +127,7 @@ export class Cluster {
   async refusal(...args) {
     const { stderr, code } = await run(this.bin, [...args, '--endpoints', this.url.slice(7)]).catch((e) => e)
     if (!code) throw new Error(`pontoon ${args.join(' ')} has succeeded`)
-    return stderr.replace(/^pontoon: /, '').trim()
+    return stderr.replace(/^(Cluster: .*\n)?pontoon: /, '').trim()
   }
 
   node(name) {
