@@ -18,7 +18,13 @@ const spans: Record<string, number> = { '2h': 7200, '24h': 86_400, '14d': 14 * 8
 const labelsMax = 24
 const busiestListed = 5
 
-async function readHeat(params: Record<string, string>, signal: AbortSignal): Promise<{ table: Data; busiest: Group[] }> {
+interface HeatView {
+  table: Data
+  labels: Group[]
+  busiest: Group[]
+}
+
+async function readHeat(params: Record<string, string>, signal: AbortSignal): Promise<HeatView> {
   const { kind = 'writes', span = '2h', from, to, key = '', end = '', node, as } = params
   const now = Math.floor(Date.now() / 1000)
   const keys =
@@ -28,10 +34,14 @@ async function readHeat(params: Record<string, string>, signal: AbortSignal): Pr
   const mapShape = { columns: innerWidth > 2000 ? 256 : innerWidth > 700 ? 121 : 61, rows: innerWidth > 700 ? 120 : 60 }
   const shape = as === 'table' ? { columns: 8, rows: 60 } : mapShape
   const table = compact(await admin<Data>('heat', { ...scope, to_unix: to ?? String(now), ...shape }, signal))
-  if (as === 'table' || !table.rows) return { table, busiest: [] }
+  if (as === 'table' || !table.rows) return { table, labels: [], busiest: [] }
   // The rows of the map are too coarse to infer prefixes from, so this asks what `pontoon top prefixes` does.
-  const { prefixes = [] } = await admin<Data>('heat', { ...scope, to_unix: to, prefixes: labelsMax }, signal)
-  return { table, busiest: groups(table, prefixes) }
+  // A prefix includes the load of those below it that are not listed, so each length of list needs its own request.
+  const top = async (limit: number) => {
+    const { prefixes = [] } = await admin<Data>('heat', { ...scope, to_unix: to, prefixes: limit }, signal)
+    return groups(table, prefixes)
+  }
+  return { table, labels: await top(labelsMax), busiest: await top(busiestListed) }
 }
 
 export function Heat() {
@@ -98,6 +108,7 @@ export function Heat() {
         <Explorer
           key={view}
           data={data}
+          labels={polled.data?.labels ?? []}
           busiest={polled.data?.busiest ?? []}
           top={top}
           amount={amount}
@@ -114,6 +125,7 @@ export function Heat() {
 /** The map, and what is selected in it. The pointer only previews cells, and only while none is selected. */
 function Explorer(p: {
   data: Data
+  labels: Group[]
   busiest: Group[]
   top: number
   amount: (n: number) => string
@@ -130,7 +142,7 @@ function Explorer(p: {
     <>
       <HeatMap
         heat={p.data}
-        groups={p.busiest}
+        groups={p.labels}
         top={p.top}
         log={scale !== 'linear'}
         marked={spot && areaOf(p.data, spot)}
@@ -169,7 +181,7 @@ function Busiest({ all, amount }: { all: Group[]; amount: (n: number) => string 
   return (
     <Table
       name="Busiest prefixes"
-      rows={all.slice(0, busiestListed)}
+      rows={all}
       id={(g) => g.prefix}
       empty="No prefix has been recorded for this time window."
       columns={[
