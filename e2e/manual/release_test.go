@@ -13,10 +13,13 @@ import (
 
 var listedPage = regexp.MustCompile(`(?m)^\t"([\w/-]+\.md)",$`)
 
+// upgradeNotes has the steps for an upgrade from the latest release to this one.
+const upgradeNotes = "docs/releases/upgrading-to-0.10.0.md"
+
 // breaks lists what the latest release's manual shows and this release deliberately rejects. Empty it after a release.
 var breaks = []struct {
 	text        []string // is deleted from the released Go pages
-	upgradeStep string   // is in the changelog
+	upgradeStep string   // is in upgradeNotes
 }{}
 
 // TestReleasedPages runs the latest release's manual against this build, because its procedures must keep working.
@@ -53,10 +56,10 @@ func TestReleasedPages(t *testing.T) {
 
 // withoutBreaks applies the upgrade steps of the deliberate breaks to the text of released pages.
 func withoutBreaks(t *testing.T, text string) string {
-	unreleased, _, _ := strings.Cut(read(t, "CHANGELOG.md"), checkout.Latest)
+	notes := read(t, upgradeNotes)
 	for _, b := range breaks {
-		if !strings.Contains(unreleased, b.upgradeStep) {
-			t.Errorf("the changelog lacks the upgrade step %q", b.upgradeStep)
+		if !strings.Contains(notes, b.upgradeStep) {
+			t.Errorf("%s lacks the step %q", upgradeNotes, b.upgradeStep)
 		}
 		for _, broken := range b.text {
 			if !strings.Contains(text, broken) {
