@@ -34,6 +34,7 @@ var pages = []string{
 	"docs/operate/exporting-a-tenant.md",
 	"docs/deploy/installation.md",
 	"docs/deploy/kubernetes.md",
+	"docs/operate/volume-snapshots.md",
 	"docs/operate/bulk-data.md",
 	"docs/operate/maintenance.md",
 	"docs/operate/monitoring.md",
