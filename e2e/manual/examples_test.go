@@ -21,6 +21,9 @@ var goPages = []string{
 	"docs/develop/raft-library.md",
 }
 
+// quotingPage has excerpts of e2e/metastore, whose own tests compare and run them.
+const quotingPage = "docs/develop/metadata-stores.md"
+
 // examplesDir has the templates of a program that runs all examples, and names.go.
 const examplesDir = "testdata/examples"
 
@@ -54,7 +57,7 @@ func TestGoPagesAreListed(t *testing.T) {
 	for _, path := range slices.Concat(paths, top, []string{filepath.Join(root, "README.md")}) {
 		page, err := filepath.Rel(root, path)
 		must(t, err)
-		if goBlock.MatchString(read(t, page)) {
+		if filepath.ToSlash(page) != quotingPage && goBlock.MatchString(read(t, page)) {
 			found = append(found, filepath.ToSlash(page))
 		}
 	}
