@@ -74,7 +74,7 @@ func (c *Config) bootstrapConfig() *bootstrap.Config {
 
 func (c *Config) dialer() bootstrap.Dialer {
 	d := bootstrap.Dialer{
-		TLS:      func() (*tls.Config, *tlsserve.Trust, error) { return c.peerDialTLS(zap.NewNop()) },
+		TLS:      func() (*tls.Config, *tlsserve.Trust, error) { return c.tls().PeerDial(zap.NewNop()) },
 		Secure:   len(c.AdvertisePeerURLs) > 0 && listener.Secure(c.AdvertisePeerURLs[0]),
 		Override: c.Introduce, NoAddresses: c.Introduce == nil && c.Transport != nil,
 	}

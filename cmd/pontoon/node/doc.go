@@ -58,7 +58,7 @@
 //	import.go        imports a history, and migrate.go an etcd's member/, both with cluster/migrate
 //	salvage.go       access to the node's own data after quorum is lost; recovery.go connects range recovery
 //	frontend.go      the services for clients; listen.go has their listeners
-//	net.go           the transport to other nodes; peertls.go and certificates.go have TLS
+//	net.go           the transport to other nodes; peertls.go connects internal/nodetls, which checks certificates
 //	peers.go         what the node knows of the others, from the member list and from gossip
 //	memberlist.go    stores and follows that list; removal.go rejects peers, and handles their rejections
 //	members.go       etcd's changes of members, which cluster/membership implements

@@ -318,7 +318,7 @@ func (f *frontend) newServer() (*api.Server, error) {
 	}
 	if !c.ClientTLS.Empty() &&
 		slices.ContainsFunc(slices.Concat(c.ClientListeners, c.HTTPListeners, c.MetricsListeners), secure) {
-		t, err := f.n.trust.clientListenerTLS()
+		t, err := f.n.trust.ClientListener()
 		if err != nil {
 			return nil, fmt.Errorf("client TLS: %w", err)
 		}

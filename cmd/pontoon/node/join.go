@@ -45,7 +45,7 @@ func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (
 	var m *pontoonpb.Introduction
 	var err error
 	from, cert := peerOf(ctx)
-	if cert != nil && n.trust.belongsToUser(cert, n.users.Copy()) {
+	if cert != nil && n.trust.BelongsToUser(cert, n.users.Copy()) {
 		err = status.Error(codes.PermissionDenied, "pontoon: the certificate belongs to a user, not to a node: use a "+
 			"node's certificate, or list the nodes with --peer-cert-allowed-cn")
 	} else if req.GetMember() != 0 { // it changes nothing, so it is not audited

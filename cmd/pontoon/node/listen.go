@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/nodetls"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -131,7 +132,7 @@ func (c *Config) PrepareTLS(logger *zap.Logger) error {
 				continue
 			}
 			prefix := strings.TrimSuffix(t.flag, "auto-tls")
-			if err := checkTLSFiles(prefix, t.info); err != nil {
+			if err := nodetls.CheckFiles(prefix, t.info); err != nil {
 				return err
 			}
 			if _, err := tlsserve.ServerConfig(*t.info); err != nil {

@@ -119,7 +119,7 @@ func lendPeerPort(n *Node) (_ net.Listener, _ credentials.TransportCredentials, 
 	if l, ok := c.PeerListeners[0].(*Listener); !ok || !l.Secure() {
 		return cfg.Listener, insecure.NewCredentials(), nil
 	}
-	if err := n.trust.setPeerTLS(&cfg, true, &rejections{n: n}); err != nil {
+	if err := n.trust.SetUpPeers(&cfg, true, (&rejections{n: n}).record); err != nil {
 		return nil, nil, fmt.Errorf("peer TLS: %w", err)
 	}
 	return cfg.Listener, tlsserve.Credentials(withHTTP2(cfg.ServerTLS), tlsserve.Refused(n.log, "peer")), nil

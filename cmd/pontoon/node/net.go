@@ -8,7 +8,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
-	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -41,7 +40,7 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	}
 	l, ok := c.PeerListeners[0].(*Listener)
 	secure := ok && l.Secure()
-	if err := n.trust.setPeerTLS(&cfg, secure, &rejections{n: n}); err != nil && secure {
+	if err := n.trust.SetUpPeers(&cfg, secure, (&rejections{n: n}).record); err != nil && secure {
 		return nil, fmt.Errorf("peer TLS: %w", err)
 	} else if err != nil {
 		n.log.Warn("nodes with https:// peer URLs are unreachable", zap.Error(err))
@@ -54,25 +53,6 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 		watchStalls(n, t)
 	}
 	return t, err
-}
-
-// setPeerTLS sets up TLS for outgoing connections, and for the listener if it is secure.
-func (ts *trusts) setPeerTLS(cfg *grpcnet.Config, secure bool, rejected *rejections) error {
-	dial, trust, err := ts.cfg.peerDialTLS(ts.log)
-	if err != nil {
-		return err
-	}
-	ts.peer, cfg.ClientTLS, cfg.PrepareDial = trust, dial, trust.Client
-	if !secure {
-		return nil
-	}
-	server, err := tlsserve.ServerConfig(ts.cfg.PeerTLS)
-	if err != nil {
-		return err
-	}
-	cfg.ServerTLS, cfg.Listener = trust.Server(server, ts.admitPeer(dial)), tlsserve.Tracked(cfg.Listener)
-	cfg.OnHandshakeError = rejected.record
-	return nil
 }
 
 func withHTTP2(c *tls.Config) *tls.Config {

@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cluster/removal"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/authcache"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/nodetls"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/flow/pace"
@@ -91,7 +92,7 @@ type Node struct {
 	pendingRaft bootstrap.PendingRaftMessages
 	registrar   registrar
 	address     peerurl.Address
-	trust       trusts
+	trust       *nodetls.Trusts
 
 	run struct { // background loops
 		ctx    context.Context
@@ -143,7 +144,7 @@ func New(cfg Config) (_ *Node, err error) {
 	n := &Node{cfg: cfg, log: cfg.Logger, ready: make(chan struct{}), failed: make(chan error, 1), support: tasks.New(0)}
 	n.registrar, n.claimed = registrar{n: n, gate: readiness.New(), listChanged: make(chan struct{}, 1)}, make(chan struct{}, 1)
 	n.claims.Register(cfg.Registerer)
-	n.trust = trusts{cfg: &n.cfg, log: n.log, metrics: newCertificateMetrics(cfg.Registerer)}
+	n.trust = nodetls.New(n.cfg.tls(), n.log, cfg.Registerer)
 	n.run.ctx, n.run.cancel = context.WithCancel(auth.AsNode(context.Background()))
 	n.memory = budget.New(n.cfg.divideMemory(n.log).requests)
 	n.memory.Register(n.cfg.Registerer)

@@ -17,9 +17,11 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/nodetls"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/framenet"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
@@ -176,10 +178,10 @@ func TestOpenPeerPortWarning(t *testing.T) {
 	for scheme, want := range map[string]int{"http": 1, "https": 0} {
 		core, log := observer.New(zap.WarnLevel)
 		n := &Node{cfg: Default(), log: zap.New(core)}
-		n.trust = trusts{cfg: &n.cfg, log: n.log}
+		n.trust = nodetls.New(n.cfg.tls(), n.log, prometheus.NewRegistry())
 		n.cfg.ListenPeerURLs[0].Scheme = scheme
 		n.cfg.ClientTLS.ClientCertAuth, n.cfg.PeerTLS.ClientCertAuth = true, true
-		if n.trust.warnUnsafeTLS(); log.FilterMessageSnippet("peer port").Len() != want {
+		if n.warnUnsafeTLS(); log.FilterMessageSnippet("peer port").Len() != want {
 			t.Errorf("%s: %v", scheme, log.All())
 		}
 	}
@@ -206,7 +208,7 @@ func TestPeerRevocationAndRotation(t *testing.T) {
 	connected := func() bool { return reaches(t, n1, n2) && reaches(t, n2, n1) }
 	separated := func(why string) {
 		t.Helper()
-		_ = n1.trust.peer.Enforce()
+		_ = n1.trust.Peer.Enforce()
 		if out, in := reaches(t, n1, n2), reaches(t, n2, n1); out || in {
 			t.Fatalf("%s: outgoing calls work: %v, incoming: %v", why, out, in)
 		}
@@ -221,7 +223,7 @@ func TestPeerRevocationAndRotation(t *testing.T) {
 	next := newCA(t, "new", 30)
 	writeTLSFile(t, files.TrustedCAFile, next.text)
 	writeTLSFile(t, n2.cfg.PeerTLS.TrustedCAFile, next.text)
-	if err := n1.trust.peer.Enforce(); err == nil || !n1.trust.peer.CAs()[0].Equal(ca.cert) {
+	if err := n1.trust.Peer.Enforce(); err == nil || !n1.trust.Peer.CAs()[0].Equal(ca.cert) {
 		t.Fatalf("a CA file that arrives before the certificates must only cause a warning: %v", err)
 	}
 	awaitTLS(t, "the nodes stay connected", connected)
@@ -253,7 +255,7 @@ func TestBadCRL(t *testing.T) {
 	if _, err := io.WriteString(open, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00"); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(n.trust.peer.Enforce(), open.SetReadDeadline(time.Now().Add(time.Minute))); err != nil {
+	if err := errors.Join(n.trust.Peer.Enforce(), open.SetReadDeadline(time.Now().Add(time.Minute))); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(open); errors.Is(err, os.ErrDeadlineExceeded) {
@@ -329,8 +331,8 @@ func TestClientCARotation(t *testing.T) {
 				t.Errorf("step %d, a client of %s: %v", i, ca.cert.Subject, err)
 			}
 		}
-		_ = n.trust.peer.Enforce()
-		if got := checked(n.trust.firstToExpire(file)); !got.Equal(step.trusted[0].cert) {
+		_ = n.trust.Peer.Enforce()
+		if got := checked(n.trust.FirstToExpire(file)); !got.Equal(step.trusted[0].cert) {
 			t.Errorf("step %d: the expiry of %s is reported", i, got.Subject)
 		}
 	}

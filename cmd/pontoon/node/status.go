@@ -27,7 +27,8 @@ func watchProblems(n *Node) {
 	if n.cfg.Lines != nil {
 		n.problems.WatchError(n.cfg.Lines.Err, problem.LogBlocked, "failed to write the log")
 	}
-	n.spawn(func(ctx context.Context) { n.trust.runCertificates(ctx, &n.problems) })
+	n.warnUnsafeTLS()
+	n.spawn(func(ctx context.Context) { n.trust.Run(ctx, &n.problems) })
 }
 
 func watchConnections(n *Node, limit *listener.Limit) {

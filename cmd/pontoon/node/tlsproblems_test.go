@@ -9,8 +9,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/nodetls"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
+	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
 
@@ -44,15 +47,17 @@ func TestTLSProblems(t *testing.T) {
 	} {
 		ca := newCA(t, "ca", tc.caDays)
 		c := secured(t, ca, ca.node("n1"))
-		trust := checked(newTrust(&c.PeerTLS, zap.NewNop()))
-		sides := (&trusts{cfg: &c, client: trust, peer: trust}).sides()
-		sides[1].problems(time.Now())
+		trust := checked(tlsserve.NewTrust(c.PeerTLS.TrustedCAFile, c.PeerTLS.CRLFile, zap.NewNop()))
+		trusts := nodetls.New(c.tls(), zap.NewNop(), prometheus.NewRegistry())
+		trusts.Client, trusts.Peer = trust, trust
+		sides := trusts.Sides()
+		sides[1].Problems(time.Now())
 		if tc.change != nil {
 			tc.change(&c)
 		}
 		for i, want := range []string{tc.client, tc.peer} {
 			got := ""
-			for _, p := range sides[i].problems(time.Now().AddDate(0, 0, tc.days)) {
+			for _, p := range sides[i].Problems(time.Now().AddDate(0, 0, tc.days)) {
 				if got += p.Kind; p.BlocksRestart {
 					got += restart
 				}
@@ -61,7 +66,7 @@ func TestTLSProblems(t *testing.T) {
 				}
 			}
 			if got != want {
-				t.Errorf("%s, %s port: got %q, expected %q", tc.name, sides[i].name(), got, want)
+				t.Errorf("%s, port %d: got %q, expected %q", tc.name, i, got, want)
 			}
 		}
 	}

@@ -1,11 +1,9 @@
-package node
+package nodetls
 
 import (
-	"bytes"
 	"context"
 	"crypto/x509"
 	"fmt"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -15,7 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/text/textfile"
 	"github.com/prometheus/client_golang/prometheus"
-	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
 )
 
@@ -31,13 +28,12 @@ const (
 	certificateNotice = 21 * 24 * time.Hour
 )
 
-// runCertificates keeps the CA and CRL files in force, and warns of certificates that other nodes and clients
+// Run keeps the CA and CRL files in force, and warns of certificates that other nodes and clients
 // reject now or will reject soon.
-func (ts *trusts) runCertificates(ctx context.Context, board *problem.Board) {
-	ts.warnUnsafeTLS()
+func (ts *Trusts) Run(ctx context.Context, board *problem.Board) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for _, t := range []*tlsserve.Trust{ts.client, ts.peer} {
+	for _, t := range []*tlsserve.Trust{ts.Client, ts.Peer} {
 		if t != nil {
 			wg.Go(func() { t.Run(ctx) })
 		}
@@ -51,15 +47,15 @@ func (ts *trusts) runCertificates(ctx context.Context, board *problem.Board) {
 	if len(files) == 0 {
 		return
 	}
-	warned, sides := time.Time{}, ts.sides()
+	warned, sides := time.Time{}, ts.Sides()
 	for {
 		now := time.Now()
 		for _, s := range sides {
-			board.Set(s.name()+" TLS", s.problems(now)...)
+			board.Set(s.name()+" TLS", s.Problems(now)...)
 		}
 		warn := now.Sub(warned) >= certificateWarnEvery
 		for _, f := range files {
-			c, err := ts.firstToExpire(f)
+			c, err := ts.FirstToExpire(f)
 			ts.metrics.set(f, c, now)
 			subject := ""
 			if err == nil {
@@ -106,15 +102,15 @@ func (m certificateMetrics) set(file string, c *x509.Certificate, now time.Time)
 	m.lifetime.WithLabelValues(file).Set(lifetime.Seconds())
 }
 
-// firstToExpire returns the certificate in use from a file that expires first. A CA file that has become
+// FirstToExpire returns the certificate in use from a file that expires first. A CA file that has become
 // corrupt is represented by its last good content, which is still in force.
-func (ts *trusts) firstToExpire(file string) (*x509.Certificate, error) {
+func (ts *Trusts) FirstToExpire(file string) (*x509.Certificate, error) {
 	var cas []*x509.Certificate
-	if ts.client != nil && file == ts.cfg.ClientTLS.TrustedCAFile {
-		cas = ts.client.CAs()
+	if ts.Client != nil && file == ts.cfg.ClientTLS.TrustedCAFile {
+		cas = ts.Client.CAs()
 	}
-	if ts.peer != nil && file == ts.cfg.PeerTLS.TrustedCAFile {
-		cas = slices.Concat(cas, ts.peer.CAs())
+	if ts.Peer != nil && file == ts.cfg.PeerTLS.TrustedCAFile {
+		cas = slices.Concat(cas, ts.Peer.CAs())
 	}
 	if len(cas) > 0 {
 		return slices.MinFunc(cas, byExpiry), nil
@@ -148,42 +144,6 @@ func certificateFault(c *x509.Certificate, now time.Time) error {
 		return fmt.Errorf("expired at %s", at)
 	case now.After(c.NotAfter.Add(-notice)):
 		return fmt.Errorf("expires at %s", at)
-	}
-	return nil
-}
-
-// checkTLSFiles checks the files by which certificates are judged. Without this check a node would begin to
-// serve, and refuse every client. prefix is that of the flags.
-func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
-	var cas []*x509.Certificate
-	if info.TrustedCAFile != "" {
-		flag := prefix + "trusted-ca-file"
-		text, err := textfile.Read(info.TrustedCAFile)
-		if err != nil {
-			return invalid(flag, "%v", err).Fix("check that the file exists and is readable")
-		}
-		if cas, err = tlsserve.ParseCertificates(text); err != nil {
-			return invalid(flag, "%s: %v", info.TrustedCAFile, err).Fix("use a file with intact CA certificates in PEM format")
-		}
-	}
-	if info.CRLFile != "" {
-		flag := prefix + "client-crl-file"
-		if prefix != "" {
-			flag = prefix + "crl-file"
-		}
-		text, err := os.ReadFile(info.CRLFile)
-		if err != nil {
-			return invalid(flag, "%v", err).Fix("check that the file exists and is readable")
-		}
-		if bytes.HasPrefix(textfile.Decode(text), []byte("-----BEGIN")) {
-			return invalid(flag, "%s is in PEM", info.CRLFile).
-				Fix("convert it: openssl crl -in %s -outform DER -out FILE", info.CRLFile)
-		}
-		if _, err := tlsserve.ParseCRLs(text, cas); err != nil {
-			return invalid(
-				flag, "%s: %v", info.CRLFile, err,
-			).Fix("use a version 2 CRL in DER format; openssl ca writes version 2 if its configuration sets crlnumber")
-		}
 	}
 	return nil
 }

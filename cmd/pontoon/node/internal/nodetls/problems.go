@@ -1,4 +1,4 @@
-package node
+package nodetls
 
 import (
 	"crypto/x509"
@@ -12,9 +12,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// tlsSide checks the files of the client or the peer port. Open connections outlive their certificates, so trouble
+// Side checks the files of the client or the peer port. Open connections outlive their certificates, so trouble
 // would otherwise show only at the next restart or network outage, and then on all nodes at once.
-type tlsSide struct {
+type Side struct {
 	peer   bool
 	pairs  [][2]string // certificate and key files
 	caFile string
@@ -25,32 +25,33 @@ type tlsSide struct {
 	issued map[string]bool
 }
 
-// sides returns the ports that use TLS.
-func (ts *trusts) sides() (out []*tlsSide) {
+// Sides returns the ports that use TLS.
+func (ts *Trusts) Sides() (out []*Side) {
 	c := ts.cfg
-	if t := &c.ClientTLS; ts.client != nil {
-		out = append(out, &tlsSide{
-			pairs: [][2]string{{t.CertFile, t.KeyFile}}, caFile: t.TrustedCAFile, trust: ts.client,
+	if t := c.ClientTLS; ts.Client != nil {
+		out = append(out, &Side{
+			pairs: [][2]string{{t.CertFile, t.KeyFile}}, caFile: t.TrustedCAFile, trust: ts.Client,
 			unverified: c.ClientAutoTLS,
 		})
 	}
-	if t := &c.PeerTLS; ts.peer != nil && slices.ContainsFunc(c.ListenPeerURLs, listener.Secure) {
-		out = append(out, &tlsSide{
+	if t := c.PeerTLS; ts.Peer != nil && slices.ContainsFunc(c.ListenPeerURLs, listener.Secure) {
+		out = append(out, &Side{
 			peer: true, pairs: slices.Compact([][2]string{{t.CertFile, t.KeyFile}, {t.ClientCertFile, t.ClientKeyFile}}),
-			caFile: t.TrustedCAFile, trust: ts.peer, unverified: c.PeerAutoTLS && t.TrustedCAFile == "", issued: map[string]bool{},
+			caFile: t.TrustedCAFile, trust: ts.Peer, unverified: c.PeerAutoTLS && t.TrustedCAFile == "", issued: map[string]bool{},
 		})
 	}
 	return out
 }
 
-func (s *tlsSide) name() string {
+func (s *Side) name() string {
 	if s.peer {
 		return "peer"
 	}
 	return "client"
 }
 
-func (s *tlsSide) problems(now time.Time) (out []*pontoonpb.Problem) {
+// Problems returns what is wrong with the files at a given time.
+func (s *Side) Problems(now time.Time) (out []*pontoonpb.Problem) {
 	invalid := func(inForce bool, format string, args ...any) {
 		out = append(out, s.blocking(problem.TLSFileInvalid.New(fmt.Sprintf(format, args...)), inForce))
 	}
@@ -83,7 +84,7 @@ func (s *tlsSide) problems(now time.Time) (out []*pontoonpb.Problem) {
 }
 
 // blocking marks a problem that would keep the node from restarting. If it is in force, new connections fail already.
-func (s *tlsSide) blocking(p *pontoonpb.Problem, inForce bool) *pontoonpb.Problem {
+func (s *Side) blocking(p *pontoonpb.Problem, inForce bool) *pontoonpb.Problem {
 	p.BlocksRestart = true
 	p.BlocksPeers = inForce && s.peer
 	p.Severe = inForce && !s.peer
@@ -91,7 +92,7 @@ func (s *tlsSide) blocking(p *pontoonpb.Problem, inForce bool) *pontoonpb.Proble
 }
 
 // expiry reports the worst of some certificates. One that is invalid is only a warning, unless it is essential.
-func (s *tlsSide) expiry(what string, certs []*x509.Certificate, essential bool, now time.Time) []*pontoonpb.Problem {
+func (s *Side) expiry(what string, certs []*x509.Certificate, essential bool, now time.Time) []*pontoonpb.Problem {
 	if len(certs) == 0 {
 		return nil
 	}
