@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
@@ -43,6 +44,7 @@ type past struct {
 	jobs   map[uint64]string
 	paused []string
 	rules  map[string]string // summaries by quoted prefix
+	fields *setting.Rebalancing
 	policy balancer.LeaderPolicy
 }
 
@@ -258,7 +260,7 @@ func (h *History) complete(now time.Duration, all []*pontoonpb.Problem) {
 	}
 }
 
-// compare finds changes of nodes, jobs, paused schedulers and rules.
+// compare finds changes of nodes, jobs, paused schedulers, rules and rebalancing settings.
 func (h *History) compare(s *State, record func(kind string, node uint64, ended bool, text string)) {
 	now := past{
 		nodes: map[ids.NodeID]pastNode{}, jobs: map[uint64]string{}, policy: s.Cluster.Settings.LeaderPolicy,
@@ -317,7 +319,22 @@ func (h *History) compare(s *State, record func(kind string, node uint64, ended 
 		}
 	}
 	now.rules = h.compareRules(s, record)
+	now.fields = h.compareFields(s, record)
 	h.last = now
+}
+
+// compareFields finds changes of rebalancing settings, and returns the settings for the next comparison.
+func (h *History) compareFields(s *State, record func(kind string, node uint64, ended bool, text string)) *setting.Rebalancing {
+	now := setting.ReadRebalancing(s.Settings)
+	if h.last.fields == nil {
+		return now
+	}
+	for _, f := range setting.Fields {
+		if was, is := h.last.fields.Text(f), now.Text(f); was != is {
+			record(EventSetting, 0, false, fmt.Sprintf("%s changed from %s to %s", f.Name, was, is))
+		}
+	}
+	return now
 }
 
 // compareRules finds changes of placement rules, and returns the rules for the next comparison.

@@ -190,3 +190,18 @@ func TestStatusSaysThatRuleWithholdsReplicas(t *testing.T) {
 		}
 	}
 }
+
+func TestSettingEvents(t *testing.T) {
+	var h History
+	var got []string
+	for _, stored := range []string{`{"stepsMax":7}`, `{"stepsMax":9}`, `{"stepsMax":9}`} {
+		s := parseState(t, "n1\nn2\nn3")
+		s.Settings = map[string][]byte{"balance": []byte(stored)}
+		for _, e := range h.Update(s, time.Now()) {
+			got = append(got, e.Text)
+		}
+	}
+	if want := []string{"n1 is the placement leader", "stepsMax changed from 7 to 9"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
