@@ -51,8 +51,8 @@ func quotaOf(cmd *cobra.Command, args []string, user string) (quota.Quota, error
 type quotaChange struct {
 	Prefix  string       `json:"prefix,omitempty"`
 	User    string       `json:"user,omitempty"`
-	Limits  quota.Limits `json:"limits"` // after the change
-	Changed bool         `json:"changed"`
+	Limits  quota.Limits `json:"limits"`  // after the change
+	Applied bool         `json:"applied"` // false after a dry run, and if there was nothing to change
 	DryRun  bool         `json:"dryRun"`
 
 	warnings []string
@@ -96,7 +96,7 @@ func changeQuota(ctx context.Context, a *cli.Conn, q quota.Quota, args []string,
 	}
 	return &quotaChange{
 		Prefix: q.Prefix, User: q.User, Limits: quotasOf(resp)[0].Limits,
-		Changed: resp.Effects.GetChanged(), DryRun: req.Preview, warnings: resp.Effects.GetWarnings(),
+		Applied: resp.Effects.GetChanged() && !req.Preview, DryRun: req.Preview, warnings: resp.Effects.GetWarnings(),
 	}, nil
 }
 
