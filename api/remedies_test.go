@@ -45,6 +45,7 @@ var remedySteps = map[string]string{
 	"pontoon salvage":                "",
 	"pontoon tenant delete":          "Tenants/TenantDelete",
 	"pontoon tenant set":             "Admin/SettingPut quota/a",
+	"etcdctl auth enable":            "Auth/AuthEnable",
 	"etcdctl member add":             "Cluster/MemberAdd",
 	"etcdctl member remove":          "Cluster/MemberRemove",
 	"etcdctl member update":          "Cluster/MemberUpdate",

@@ -25,12 +25,17 @@ const rootName = "root"
 var errBadHash = status.Error(codes.Unknown,
 	"auth: authentication failed, password was given for no password user")
 
+var errShortTokenKey = status.Errorf(codes.InvalidArgument, "pontoon: AuthEnable requires a random token key of %d bytes", tokenKeySize)
+
 // plan checks a command and returns what it changes. That is nil if etcd would answer without a change.
 func (s *State) plan(c *pontoonpb.AuthCommand) (*edit, proto.Message, error) {
 	switch c.GetMethod() {
 	case "AuthEnable":
 		enable := func(*pb.AuthEnableRequest) (*edit, error) { return s.enable(c.GetTokenKey()) }
 		return run(s, c, &pb.AuthEnableRequest{}, &pb.AuthEnableResponse{}, enable)
+	case "AuthInitialize":
+		initialize := func(r *pb.AuthUserChangePasswordRequest) (*edit, error) { return s.initialize(r, c.GetTokenKey()) }
+		return run(s, c, &pb.AuthUserChangePasswordRequest{}, &pb.AuthUserChangePasswordResponse{}, initialize)
 	case "AuthDisable":
 		return run(s, c, &pb.AuthDisableRequest{}, &pb.AuthDisableResponse{}, s.disable)
 	case "UserAdd":
@@ -114,8 +119,7 @@ func (s *State) enable(tokenKey []byte) (*edit, error) {
 		}
 	}
 	if len(tokenKey) < tokenKeySize {
-		return nil, status.Errorf(codes.InvalidArgument,
-			"pontoon: AuthEnable requires a random token key of %d bytes", tokenKeySize)
+		return nil, errShortTokenKey
 	}
 	takes := !s.Enabled()
 	return &edit{takes: takes, state: func(next *pontoonpb.AuthState) {

@@ -31,7 +31,7 @@
 //   - Passwords.Check and Tokens.Issue get the same copy, even if there is a newer one by then.
 //   - A client that is named by its certificate is Identity{name, Certified}.
 //   - A cluster that begins with a snapshot file has no token key. While NeedsTokenKey is true, the node
-//     itself sends AuthEnable.
+//     itself sends AuthEnable. If root has no password yet either, it sends AuthInitialize: see initial.go.
 //
 // pass.go is for the layers below the services: it carries the permission of a request in its context.
 //

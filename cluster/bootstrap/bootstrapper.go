@@ -20,9 +20,17 @@ type Bootstrapper struct {
 // Prepare saves a draft identity, or resumes that of an earlier start, and initializes the placement replica if this
 // node has one. The engines must have no Leftovers.
 func Prepare(c *Config, p *Plan, data, placementEngine *storage.Engine) (*Bootstrapper, error) {
+	initial, err := p.initialCatalog()
+	if err != nil {
+		return nil, err
+	}
 	draft, ok, err := loadIdentity(data, draftName)
 	if err != nil {
 		return nil, err
+	}
+	if ok && draft.Layout^p.identityLayout() == authLayout { // Leftovers has kept the draft for the sake of an import
+		return nil, flagerr.Invalid(authFlag, "was added or removed since the first start on the import in %s", c.DataDir).
+			Fix("undo that change, or remove the directory and import again")
 	}
 	if !ok {
 		draft = newIdentity(c, p)
@@ -32,23 +40,37 @@ func Prepare(c *Config, p *Plan, data, placementEngine *storage.Engine) (*Bootst
 	}
 	b := &Bootstrapper{Plan: p, Identity: draft, cfg: c, data: data}
 	p.joinPeers = b.searches()
-	return b, p.initPlacement(placementEngine)
+	return b, p.initPlacement(placementEngine, initial)
 }
 
-func (p *Plan) initPlacement(e *storage.Engine) (err error) {
-	first, _ := p.Local()
-	if first == nil {
-		return nil
-	}
-	pb := placement.Bootstrap{Ranges: p.Ranges, Settings: p.settings()}
+// authFlag sets Config.Auth.
+const authFlag = "initial-root-password-file"
+
+// initialCatalog returns what the catalog starts with. Nodes without a replica of it call this too, so that all
+// refuse the same flags.
+func (p *Plan) initialCatalog() (pb placement.Bootstrap, err error) {
+	pb = placement.Bootstrap{Ranges: p.Ranges, Settings: p.settings()}
 	for _, m := range p.Nodes {
 		pb.Nodes = append(pb.Nodes, placement.NodeInfo{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs})
 	}
 	pb.Nodes = append(pb.Nodes, p.later...)
 	if p.history != nil {
-		if pb.Auth, err = etcddir.LoadUsers(p.history.Auth); err != nil {
-			return err
-		}
+		pb.Auth, err = etcddir.LoadUsers(p.history.Auth)
+	}
+	if err != nil || !p.EnablesAuth {
+		return pb, err
+	}
+	if pb.Auth, err = pb.Auth.EnableInitially(); err != nil {
+		return pb, flagerr.Invalid(authFlag, "cannot enable auth in the imported data: %v", err).
+			Fix("start without this flag and run `etcdctl auth enable`, or import again with --without-auth")
+	}
+	return pb, nil
+}
+
+func (p *Plan) initPlacement(e *storage.Engine, pb placement.Bootstrap) error {
+	first, _ := p.Local()
+	if first == nil {
+		return nil
 	}
 	if err := placement.InitEngine(e, *first, pb); err != nil || p.history == nil {
 		return err
@@ -107,6 +129,6 @@ func Leftovers(c *Config, p *Plan, h *History, data, placementEngine *storage.En
 	if !written || p == nil {
 		return written, nil
 	}
-	same := drafted && draft.ClusterID == p.ClusterID && draft.Layout == p.Layout && draft.Node == p.Self
+	same := drafted && draft.ClusterID == p.ClusterID && draft.Layout == p.identityLayout() && draft.Node == p.Self
 	return !same && p.history == nil, nil
 }

@@ -37,6 +37,8 @@ type Config struct {
 	Replicas       int
 	Join           []string
 	DiscoverySRV   string
+	// Auth is set if a new cluster must start with auth enabled.
+	Auth bool
 	// SameForAll is set if the flags say both how to create the cluster and how to join it.
 	SameForAll bool
 	// Expect is how many nodes must respond at the addresses in Join before a bootstrap. 0 means one at each address.

@@ -88,7 +88,7 @@ func (id *Identity) saveAs(e *storage.Engine, name string) error {
 func newIdentity(c *Config, p *Plan) Identity {
 	id := Identity{
 		ClusterID: p.ClusterID, Node: p.Self, Name: c.Name, DiskID: RandomID(), Members: p.Nodes,
-		Advertised: c.PeerURLs, Layout: p.Layout ^ p.salt,
+		Advertised: c.PeerURLs, Layout: p.identityLayout(),
 	}
 	for _, d := range p.Ranges {
 		if d.ID == ids.PlacementRange {

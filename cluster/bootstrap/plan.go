@@ -40,6 +40,8 @@ type Plan struct {
 	// Layout encodes the replication factor and the sizes of the Raft groups. It is 0 if earlier releases compute the
 	// same from the same flags. Only Identity.WireID includes it, so clients see the cluster ID that etcd would have.
 	Layout uint64
+	// EnablesAuth is set if the bootstrap adds the user root, and enables auth.
+	EnablesAuth bool
 
 	history *History // nil: the cluster starts empty
 
@@ -51,6 +53,18 @@ type Plan struct {
 	joinPeers bool
 	// later are inherited members that join after the bootstrap.
 	later []placement.NodeInfo
+}
+
+// authLayout keeps a node whose initial state has auth disabled out of a cluster whose others have it enabled, and the
+// reverse. That includes earlier releases, which ignore the flag.
+const authLayout = 1 << 34
+
+// identityLayout returns the value of Identity.Layout. It covers more than Layout, which is fixed by an import.
+func (p *Plan) identityLayout() uint64 {
+	if p.EnablesAuth {
+		return p.Layout | authLayout
+	}
+	return p.Layout ^ p.salt
 }
 
 // HasPeers reports whether there are other nodes to ask before the bootstrap.
@@ -74,7 +88,8 @@ func NewPlan(c *Config, h *History) (*Plan, error) {
 	if i := h.Inheritance(); i != nil {
 		return i.plan(h)
 	}
-	p := &Plan{history: h}
+	importsAuth := h != nil && h.Auth.Enabled
+	p := &Plan{history: h, EnablesAuth: c.Auth && !importsAuth}
 	for _, m := range c.InitialCluster {
 		urls := slices.Clone(m.PeerURLs)
 		slices.Sort(urls)

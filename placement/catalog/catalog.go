@@ -51,7 +51,7 @@ type Bootstrap struct {
 	Nodes []Node
 	// Ranges are the first descriptors, including that of the placement group.
 	Ranges []*ids.Descriptor
-	// Auth are the users and roles of an imported history; nil: there are none.
+	// Auth are the initial users and roles; nil: there are none.
 	Auth *auth.State
 	// Settings are the initial cluster settings, by name.
 	Settings map[string][]byte

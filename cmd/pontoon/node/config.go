@@ -177,6 +177,8 @@ type Bootstrapping struct {
 	InitialSplits [][]byte
 	// Replicas is the replication factor. 0 means that it follows the number of members, up to five.
 	Replicas int
+	// InitialRootPasswordFile makes a new cluster start with auth enabled. It has the password of the user root.
+	InitialRootPasswordFile string
 }
 
 // Member is one node of the initial cluster.

@@ -135,6 +135,11 @@ func (e *engines) prepareBootstrap(h *bootstrap.History) (*bootstrap.Bootstrappe
 	if err := h.Check(flags, plan); err != nil {
 		return nil, err
 	}
+	if plan.EnablesAuth {
+		if _, err := e.cfg.readRootPassword(); err != nil {
+			return nil, err
+		}
+	}
 	if err := e.clearLeftovers(plan, h); err != nil {
 		return nil, err
 	}

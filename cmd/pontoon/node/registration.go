@@ -37,6 +37,8 @@ type registrar struct {
 	listChanged chan struct{}
 	// registered is set once this process may be in the catalog. It belongs to runRegistration.
 	registered bool
+	// hashedRoot is the result of rootHash, and also belongs to runRegistration.
+	hashedRoot []byte
 	// stored is the identity to save, or nil until a bootstrap has committed. It gets a new name and address only once they
 	// are registered: if a start fails before that, the next one has to see the change as well.
 	stored atomic.Pointer[bootstrap.Identity]
@@ -204,7 +206,7 @@ func (r *registrar) runRegistration(ctx context.Context) {
 			err = r.register(attempt)
 		}
 		if err == nil {
-			err = n.users.First(attempt)
+			err = n.users.First(attempt, r.rootHash)
 		}
 		if err == nil {
 			err = n.frontend.restoreWatermarks(attempt)

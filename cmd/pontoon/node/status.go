@@ -20,6 +20,7 @@ func watchProblems(n *Node) {
 		n.problems.WatchError(e.Failures.Err, problem.StorageFailing, "the storage engine's background work keeps failing")
 	}
 	n.problems.Watch(func() []*pontoonpb.Problem { return overview.SpaceProblems(n.data) })
+	n.problems.Watch(func() []*pontoonpb.Problem { return authProblems(n) })
 	n.problems.WatchError(n.audit.Err, problem.AuditStopped, "the last audit records were lost", "DIRECTORY", n.cfg.AuditDir())
 	n.problems.WatchError(n.placement.Control().RetirementErr, problem.AuditHandover,
 		"a decommission waits, because its audit files could not be copied")

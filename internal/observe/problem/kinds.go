@@ -236,6 +236,10 @@ var (
 		"let the pods reach the Kubernetes API with the chart's Role, or set the chart's value publishMembers.enabled to false "+
 			"and delete the pods that wait to join")
 
+	AuthDisabled = declare("auth-disabled", Warning,
+		"A node is configured to [start with auth](../deploy/bootstrapping.md#start-with-auth-enabled), but its cluster has auth disabled",
+		"add the users and run `etcdctl auth enable`"+root+"; or remove --initial-root-password-file, or the chart's value auth.enabled")
+
 	AuditStopped = declare("audit-stopped", Warning, "A node cannot write its [audit log](audit-log.md)",
 		"make DIRECTORY writable; the next record clears this warning")
 	AuditOutputBlocked = AuditStopped.variant("check the log collector that reads the node's output; the audit files are not affected")

@@ -114,8 +114,9 @@ func (c *Config) check() error {
 		c.PrepareDial = func(base *tls.Config, conn net.Conn) (net.Conn, *tls.Config) { return conn, base }
 	}
 	c.ClusterRemedy = cmp.Or(c.ClusterRemedy, "if they belong together, clear the data directory of the new one, and start it "+
-		"with the same --initial-cluster, --initial-cluster-token, --initial-splits and --replicas, and the same --import if "+
-		"the cluster began with one, or with --join if it was added later; else correct the peer address that leads from one to the other")
+		"with the same --initial-cluster, --initial-cluster-token, --initial-splits and --replicas, and the same --import or "+
+		"--initial-root-password-file if the cluster began with one, "+
+		"or with --join if it was added later; else correct the peer address that leads from one to the other")
 	c.AddressSetting = cmp.Or(c.AddressSetting, "--initial-advertise-peer-urls")
 	c.LivenessTimeout = cmp.Or(max(c.LivenessTimeout, 0), time.Second)
 	c.DialTimeout = cmp.Or(max(c.DialTimeout, 0), 2*time.Second)

@@ -147,6 +147,8 @@ func (o *serverOptions) clusterFlags(fs *pflag.FlagSet) {
 		"after quorum loss, restart as a single-member cluster; this node must have a replica of every range")
 	fs.Var(splitsValue{&c.InitialSplits}, "initial-splits", "number of initial ranges, or comma-separated keys to split at")
 	fs.IntVar(&c.Replicas, "replicas", 0, "replication factor of a new cluster (default: one replica per member, up to 5)")
+	fs.StringVar(&c.InitialRootPasswordFile, "initial-root-password-file", "", "start a new cluster with auth enabled, and with "+
+		"root's password from this `file`")
 }
 
 func (o *serverOptions) limitFlags(fs *pflag.FlagSet) {

@@ -3,6 +3,7 @@ package authcache
 
 import (
 	"context"
+	"encoding/base64"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,7 +17,9 @@ import (
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
 )
 
 // Cache keeps this node's copy of the cluster's users and roles. The node authorizes requests against it.
@@ -114,9 +117,12 @@ func (u *Cache) fetch(ctx context.Context) error {
 	return nil
 }
 
-// First fetches the copy that the node needs before it serves clients. If the cluster began with the users of an
-// import, there is no key to sign tokens yet. Every node then proposes one, and the first one wins.
-func (u *Cache) First(ctx context.Context) error {
+// RootHash returns the hash of root's initial password.
+type RootHash func(context.Context) ([]byte, error)
+
+// First fetches the copy that the node needs before it serves clients. If the cluster began with auth enabled, there
+// is no key to sign tokens yet, and perhaps no password for root. Every node then proposes them, and the first one wins.
+func (u *Cache) First(ctx context.Context, rootHash RootHash) error {
 	c, err := u.current(ctx)
 	if err == nil {
 		err = u.Floors.Sync(ctx)
@@ -124,11 +130,22 @@ func (u *Cache) First(ctx context.Context) error {
 	if err != nil || !c.NeedsTokenKey() {
 		return err
 	}
-	_, err = u.Change(ctx, &pontoonpb.AuthCommand{
+	command := &pontoonpb.AuthCommand{
 		Caller: &pontoonpb.AuthCaller{Internal: true, TimeUnix: time.Now().Unix()},
 		Method: "AuthEnable", TokenKey: auth.NewTokenKey(),
-	})
-	if err == nil {
+	}
+	if c.NeedsRootPassword() {
+		hash, err := rootHash(ctx)
+		if err != nil {
+			return err
+		}
+		request := &pb.AuthUserChangePasswordRequest{HashedPassword: base64.StdEncoding.EncodeToString(hash)}
+		command.Method = "AuthInitialize"
+		if command.Request, err = proto.Marshal(request); err != nil {
+			return err
+		}
+	}
+	if _, err = u.Change(ctx, command); err == nil {
 		_, err = u.current(ctx)
 	}
 	return err
