@@ -1,6 +1,7 @@
 package bootstrap
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -43,6 +44,10 @@ type Config struct {
 	SameForAll bool
 	// Expect is how many nodes must respond at the addresses in Join before a bootstrap. 0 means one at each address.
 	Expect int
+	// Published returns the peer addresses of the members that an earlier cluster has recorded in Kubernetes, if any.
+	// PublishedAs is the value of --publish-members.
+	Published   func(context.Context) ([]string, error)
+	PublishedAs string
 
 	Dialer Dialer
 	Logger *zap.Logger

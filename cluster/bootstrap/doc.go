@@ -38,6 +38,7 @@
 //	is a removed node's    it moves the data aside, and joins as a new node
 //
 // The nodes that joined later may be the only ones with data, so Wait also asks every IP address of --join
-// (survivorSearch), and waits until the expected nodes respond. If those with data are not among them, and are down for
+// (survivorSearch), and waits until the expected nodes respond, and the members that Kubernetes lists.
+// If those with data are not among them, and are down for
 // longer than Timeout, that looks like a first start; WatchTwins then reports the second cluster once they return.
 package bootstrap

@@ -1,6 +1,7 @@
 package bootstrap
 
 import (
+	"context"
 	"fmt"
 	"reflect"
 	"strings"
@@ -13,6 +14,7 @@ import (
 // cluster returns the flags of node self in a cluster of n nodes.
 func cluster(n, self int, splits ...string) *Config {
 	c := &Config{DataDir: "data", Token: "etcd-cluster", Logger: zap.NewNop(), Dialer: Dialer{NoAddresses: true}}
+	c.Published = func(context.Context) ([]string, error) { return nil, nil }
 	for i := 1; i <= n; i++ {
 		m := Member{Name: fmt.Sprintf("n%d", i), PeerURLs: []string{fmt.Sprintf("http://10.0.0.%d:2380", i)}}
 		c.InitialCluster = append(c.InitialCluster, m)

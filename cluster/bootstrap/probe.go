@@ -101,6 +101,10 @@ func (b *Bootstrapper) logWait(survivors *survivorSearch, missing []unreachable,
 	case len(survivors.blockers()) > 0:
 		b.cfg.Logger.Warn("not bootstrapping, because a node at a --join address may have data: restore the quorum of its "+
 			"cluster; or, for a new cluster, stop that node and restart this one", zap.Strings("nodes", survivors.blockers()))
+	case len(survivors.silent) > 0:
+		b.cfg.Logger.Warn("not bootstrapping, because Kubernetes lists members that may have data: start their pods. To start an empty "+
+			"cluster instead, run: kubectl annotate services -l app.kubernetes.io/name="+b.cfg.PublishedAs+" pontoon-members-",
+			zap.Strings("unreachable", survivors.silent))
 	case survivors.absent > 0:
 		b.cfg.Logger.Warn("not bootstrapping until all expected nodes respond, in case one of them has data: start them. "+
 			"If the cluster is new, and they start later or a --join address leads only to ready nodes, restart this node "+

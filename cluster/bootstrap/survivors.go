@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
@@ -59,6 +60,10 @@ type survivorSearch struct {
 	empty         int // see emptyRounds
 	absent        int // how many of the expected nodes gave no response in the last round
 	present       int // how many targets responded in the last round
+
+	// published is the last result of Config.Published, from readAt. silent are those of them that did not respond.
+	published, silent []string
+	readAt            time.Time
 }
 
 // round asks every endpoint once. An error means that a cluster has confirmed that this node must not bootstrap.
@@ -98,6 +103,11 @@ func (s *survivorSearch) round(ctx context.Context) error {
 		}
 	}
 	s.absent, s.present = s.countAbsent(responded), countTargets(responded)
+	s.silent = nil
+	if s.absent == 0 && s.imported == nil { // a restore replaces the earlier cluster on purpose
+		s.silent = s.silentMembers(ctx, responded)
+		s.absent = len(s.silent)
+	}
 	switch {
 	case len(s.down) > 0:
 		s.empty = 0
@@ -125,6 +135,27 @@ func (s *survivorSearch) countAbsent(responded []endpoint) (absent int) {
 		}
 	}
 	return absent
+}
+
+// silentMembers returns the published members that have not responded. Expect is a fixed number, which a cluster may have
+// outgrown. Nodes must be able to bootstrap without the Kubernetes API, so a failed read only keeps the previous list.
+func (s *survivorSearch) silentMembers(ctx context.Context, responded []endpoint) []string {
+	c := s.cfg
+	if time.Since(s.readAt) >= LogInterval {
+		read, cancel := context.WithTimeout(ctx, RequestTimeout)
+		defer cancel()
+		if published, err := c.Published(read); err == nil {
+			s.published = published
+		}
+		s.readAt = time.Now()
+	}
+	silent := slices.Clone(s.published)
+	for _, member := range c.Dialer.endpoints(ctx, s.published) {
+		if slices.ContainsFunc(responded, func(e endpoint) bool { return e.target == member.target }) {
+			silent = slices.DeleteFunc(silent, func(addr string) bool { return addr == member.addr })
+		}
+	}
+	return silent
 }
 
 func countTargets(endpoints []endpoint) int {

@@ -87,6 +87,53 @@ func TestWaitAsksJoinAddresses(t *testing.T) {
 	}
 }
 
+// TestWaitForPublishedMembers: the one expected node responds, but Kubernetes may list another, which does not.
+func TestWaitForPublishedMembers(t *testing.T) {
+	const up, down = "10.0.0.2:2380", "10.0.0.4:2380"
+	both, noAPI := []string{up, down}, errors.New("connection refused")
+	for name, tc := range map[string]struct {
+		first, then       []string // the list, and the list after Timeout
+		firstErr, thenErr error
+		history           *History
+		waits             time.Duration
+	}{
+		"no list":             {},
+		"all respond":         {first: []string{up}},
+		"one is down":         {first: both, then: both, waits: 3 * Timeout},
+		"the list is deleted": {first: both, waits: Timeout},
+		"no API":              {firstErr: noAPI},
+		"the API fails later": {first: both, thenErr: noAPI, waits: 3 * Timeout},
+		"import":              {first: both, history: &History{Revision: 7}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, began := cluster(1, 1), time.Now()
+				c.SameForAll, c.Join, c.Expect = true, []string{up}, 1
+				c.Dialer = Dialer{Override: func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+					return nil, ErrNoCluster
+				}}
+				c.Published = func(context.Context) ([]string, error) {
+					if time.Since(began) < Timeout {
+						return tc.first, tc.firstErr
+					}
+					return tc.then, tc.thenErr
+				}
+				p, err := NewPlan(c, tc.history)
+				if err != nil {
+					t.Fatal(err)
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), 3*Timeout)
+				defer cancel()
+				b := &Bootstrapper{Plan: p, Identity: newIdentity(c, p), cfg: c}
+				err = b.Wait(ctx, catalogs{}, &Rejections{}, nil)
+				if took := time.Since(began); took.Truncate(Timeout) != tc.waits || !errors.Is(err, ctx.Err()) {
+					t.Errorf("took %v, want %v: %v", took, tc.waits, err)
+				}
+			})
+		})
+	}
+}
+
 // TestExpectedNodes: of the --join addresses of n1, only those of n2 respond.
 func TestExpectedNodes(t *testing.T) {
 	const self, up, upByName, down = "10.0.0.1:2380", "10.0.0.2:2380", "n2:2380", "10.0.0.3:2380"

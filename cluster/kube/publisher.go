@@ -112,7 +112,7 @@ func (p *Publisher) Run(ctx context.Context, leads func() bool) {
 	if s := p.state(); s.members != nil && s.err == nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pollInterval)
 		defer cancel()
-		if services, peers, err := p.services(ctx); err == nil && !peers.wantsList() {
+		if services, peers, err := p.api.services(ctx, p.name); err == nil && !peers.wantsList() {
 			_ = p.write(ctx, services, nil) // the chart does not use a list that is left over
 		}
 	}
@@ -259,27 +259,47 @@ func (p *Publisher) note(members []string, err error) {
 	s.retryAt = now.Add(max(delay, s.retryAt.Sub(now)))
 }
 
-// services returns those that carry the list, and among them the peers' one.
-func (p *Publisher) services(ctx context.Context) (all []service, peers service, err error) {
+// PublishedPeers returns the peer addresses of the pods that the Services of a cluster list as its members.
+func (a *API) PublishedPeers(ctx context.Context, name string) (addrs []string, err error) {
+	services, peers, err := a.services(ctx, name)
+	if err != nil || !peers.wantsList() {
+		return nil, err
+	}
+	for _, pod := range listedIn(services) {
+		addrs = append(addrs, fmt.Sprintf("%s.%s-peers.%s.svc:2380", pod, name, a.namespace))
+	}
+	return addrs, nil
+}
+
+// listedIn returns the pods that any of the Services lists.
+func listedIn(services []service) (pods []string) {
+	for _, s := range services {
+		pods = append(pods, strings.FieldsFunc(s.Metadata.Annotations[membersKey], func(r rune) bool { return r == ',' })...)
+	}
+	return sorted(pods)
+}
+
+// services returns those that carry the list of a cluster, and among them the peers' one.
+func (a *API) services(ctx context.Context, name string) (all []service, peers service, err error) {
 	var list struct{ Items []service }
-	err = p.api.get(ctx, "services?labelSelector="+url.QueryEscape("app.kubernetes.io/name="+p.name), &list)
+	err = a.get(ctx, "services?labelSelector="+url.QueryEscape("app.kubernetes.io/name="+name), &list)
 	for _, s := range list.Items {
 		switch s.Metadata.Name {
-		case p.name + "-peers":
+		case name + "-peers":
 			all, peers = append(all, s), s
-		case p.name + "-members":
+		case name + "-members":
 			all = append(all, s)
 		}
 	}
 	if err == nil && peers.Metadata.Name == "" {
-		err = fmt.Errorf("there is no Service %s-peers with the label app.kubernetes.io/name=%[1]s", p.name)
+		err = fmt.Errorf("there is no Service %s-peers with the label app.kubernetes.io/name=%[1]s", name)
 	}
 	return all, peers, err
 }
 
 // update writes the current list and returns it, or deletes the list if the chart wants none.
 func (p *Publisher) update(ctx context.Context, joiner string) ([]string, error) {
-	services, peers, err := p.services(ctx)
+	services, peers, err := p.api.services(ctx, p.name)
 	p.change(func(s *state) {
 		if s.wanted = peers.wantsList(); err == nil {
 			s.disabled = !s.wanted
@@ -301,16 +321,13 @@ func (p *Publisher) update(ctx context.Context, joiner string) ([]string, error)
 		}
 		return p.update(ctx, joiner)
 	}
-	var listed, joining []string
-	for _, s := range services {
-		listed = append(listed, strings.FieldsFunc(s.Metadata.Annotations[membersKey], func(r rune) bool { return r == ',' })...)
-	}
+	var joining []string
 	for key := range peers.Metadata.Annotations {
 		if name, ok := strings.CutPrefix(key, joiningPrefix); ok && peers.joining(name, 0) {
 			joining = append(joining, name)
 		}
 	}
-	members, err := p.members(ctx, sorted(listed), joining)
+	members, err := p.members(ctx, listedIn(services), joining)
 	if err != nil {
 		return nil, err
 	}

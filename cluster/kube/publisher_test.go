@@ -163,6 +163,21 @@ func (f *fake) announce(i int, wantOK bool) {
 	}
 }
 
+// TestPublishedPeers: after an uninstall, only the kept Service has the list.
+func TestPublishedPeers(t *testing.T) {
+	withFake(t, func(f *fake) {
+		peers := &f.stored["p-peers"].Metadata
+		peers.Annotations = nil
+		if got, err := f.api.PublishedPeers(f.t.Context(), "p"); err != nil || len(got) != 4 || "http://"+got[3] != urlOf(3)[0] {
+			f.t.Errorf("got %q, %v", got, err)
+		}
+		peers.Labels = nil
+		if got, err := f.api.PublishedPeers(f.t.Context(), "p"); err != nil || got != nil {
+			f.t.Errorf("a list that is no longer maintained: got %q, %v", got, err)
+		}
+	})
+}
+
 func TestJoiningPodIsListed(t *testing.T) {
 	withFake(t, func(f *fake) {
 		f.announce(4, true)

@@ -65,7 +65,7 @@ func (c *Config) bootstrapConfig() *bootstrap.Config {
 		Name: c.Name, DataDir: c.DataDir, PeerURLs: urlStrings(c.AdvertisePeerURLs), ListedName: c.listedName(),
 		Token: c.InitialClusterToken, Splits: c.InitialSplits, Replicas: c.Replicas, Join: c.Join, Expect: c.BootstrapExpect,
 		DiscoverySRV: c.DiscoverySRV, SameForAll: c.SameForAll(), Dialer: c.dialer(), Logger: c.Logger,
-		Auth: c.InitialRootPasswordFile != "",
+		Auth: c.InitialRootPasswordFile != "", Published: c.publishedPeers, PublishedAs: c.PublishMembers,
 	}
 	for _, m := range c.InitialCluster {
 		b.InitialCluster = append(b.InitialCluster, bootstrap.Member{Name: m.Name, PeerURLs: m.PeerURLs})

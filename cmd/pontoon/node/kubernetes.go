@@ -23,6 +23,14 @@ func newPublisher(n *Node) *kube.Publisher {
 	return p
 }
 
+// publishedPeers implements bootstrap.Config.Published.
+func (c *Config) publishedPeers(ctx context.Context) ([]string, error) {
+	if c.PublishMembers == "" {
+		return nil, nil
+	}
+	return kube.InCluster(kube.AccountDir).PublishedPeers(ctx, c.PublishMembers)
+}
+
 func runPublisher(ctx context.Context, n *Node) {
 	if n.publisher != nil {
 		n.publisher.Run(ctx, func() bool { return n.client.Leader() == n.id.Node })

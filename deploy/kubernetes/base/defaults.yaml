@@ -4,5 +4,5 @@ kind: ConfigMap
 metadata:
   name: pontoon-defaults
 data:
-  # The number of pods. A bootstrap waits for all of them, because one that has not started may have the data.
+  # A bootstrap waits for this many pods, and for the published members, because one that has not started may have the data.
   PONTOON_BOOTSTRAP_EXPECT: "3"
