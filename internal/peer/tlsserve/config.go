@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/text/textfile"
@@ -99,7 +98,7 @@ func loadPool(file string) (*x509.CertPool, error) {
 	if file == "" {
 		return nil, nil
 	}
-	raw, err := os.ReadFile(file)
+	raw, err := ReadCAs(file)
 	if err != nil {
 		return nil, err
 	}

@@ -6,6 +6,8 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/text/textfile"
@@ -80,15 +82,39 @@ func checkSignature(list *x509.RevocationList, cas []*x509.Certificate) (err err
 	return err
 }
 
+// ReadCAs returns the text of a CA file, or that of all files named *.crt in a directory. Kubernetes can mount
+// several Secrets into one directory, but cannot join them into one file.
+func ReadCAs(path string) ([]byte, error) {
+	if info, err := os.Stat(path); err != nil || !info.IsDir() {
+		return textfile.Read(path)
+	}
+	files, err := os.ReadDir(path)
+	if err != nil {
+		return nil, err
+	}
+	var texts [][]byte
+	for _, file := range files {
+		if filepath.Ext(file.Name()) != ".crt" {
+			continue
+		}
+		text, err := textfile.Read(filepath.Join(path, file.Name()))
+		if err != nil {
+			return nil, err
+		}
+		texts = append(texts, text)
+	}
+	return bytes.Join(texts, []byte("\n")), nil
+}
+
 // authorities is a parsed CA file.
 type authorities struct {
-	raw   []byte // the content of the file, with any byte-order marks
+	raw   []byte // the result of ReadCAs
 	certs []*x509.Certificate
 	pool  *x509.CertPool
 }
 
 func parseAuthorities(raw []byte) (*authorities, error) {
-	certs, err := ParseCertificates(textfile.Decode(raw))
+	certs, err := ParseCertificates(raw)
 	if err != nil {
 		return nil, err
 	}

@@ -1,7 +1,9 @@
 package tlsserve
 
 import (
+	"bytes"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -53,5 +55,32 @@ func TestEveryBlockCounts(t *testing.T) {
 		if got := len(trust.CAs()); (got == 2) != tc.intact || got == 0 {
 			t.Errorf("%s: %d CAs are trusted", name, got)
 		}
+	}
+}
+
+// TestDirectoryOfCAs: only the files named *.crt count, and they are reloaded like a single file.
+func TestDirectoryOfCAs(t *testing.T) {
+	dir := t.TempDir()
+	if _, err := NewTrust(dir, "", zap.NewNop()); err == nil {
+		t.Error("an empty directory is accepted")
+	}
+	add := func(name string) {
+		text, err := os.ReadFile(selfSigned(t).CertFile)
+		if err == nil {
+			err = os.WriteFile(filepath.Join(dir, name), bytes.TrimSpace(text), 0o600)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	add("a.crt")
+	add("a.crt.old")
+	trust, err := NewTrust(dir, "", zap.NewNop())
+	if err != nil || len(trust.CAs()) != 1 {
+		t.Fatalf("want one CA: %v", err)
+	}
+	add("b.crt")
+	if err := trust.reload(); err != nil || len(trust.CAs()) != 2 {
+		t.Errorf("got %d CAs, want 2: %v", len(trust.CAs()), err)
 	}
 }

@@ -69,7 +69,7 @@ func (t *Trust) reloadCAs() error {
 		return nil
 	}
 	old := t.cas.Load()
-	raw, err := os.ReadFile(t.caFile)
+	raw, err := ReadCAs(t.caFile)
 	if err != nil || old != nil && bytes.Equal(raw, old.raw) {
 		return err
 	}

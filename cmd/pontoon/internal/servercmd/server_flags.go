@@ -187,7 +187,8 @@ func (o *serverOptions) clientTLSFlags(fs *pflag.FlagSet) {
 	t := &o.cfg.ClientTLS
 	fs.StringVar(&t.CertFile, "cert-file", "", "path to the server's TLS certificate for client connections")
 	fs.StringVar(&t.KeyFile, "key-file", "", "path to the server's TLS private key")
-	fs.StringVar(&t.TrustedCAFile, "trusted-ca-file", "", "path to the CA bundle that verifies client certificates")
+	fs.StringVar(&t.TrustedCAFile, "trusted-ca-file", "", "path to the CA bundle that verifies client certificates, "+
+		"or to a directory of *.crt files")
 	fs.BoolVar(&t.ClientCertAuth, "client-cert-auth", false, "require clients to present a valid TLS certificate (mTLS)")
 	fs.StringVar((*string)(&o.cfg.ClientCertIdentity), "client-cert-identity", "cn",
 		"the part of a client certificate that names the user: cn (common name), or uri (its only URI SAN, such as a SPIFFE ID)")
@@ -214,7 +215,8 @@ func (o *serverOptions) peerTLSFlags(fs *pflag.FlagSet) {
 	t := &o.cfg.PeerTLS
 	fs.StringVar(&t.CertFile, "peer-cert-file", "", "path to the TLS certificate for peer connections")
 	fs.StringVar(&t.KeyFile, "peer-key-file", "", "path to the TLS private key for peer connections")
-	fs.StringVar(&t.TrustedCAFile, "peer-trusted-ca-file", "", "path to the CA bundle that verifies peer certificates")
+	fs.StringVar(&t.TrustedCAFile, "peer-trusted-ca-file", "", "path to the CA bundle that verifies peer certificates, "+
+		"or to a directory of *.crt files")
 	fs.BoolVar(&t.ClientCertAuth, "peer-client-cert-auth", false, "require peers to present a valid TLS certificate (mTLS)")
 	fs.StringVar(&t.CRLFile, "peer-crl-file", "", "path to the revocation list for peer certificates")
 	fs.Var(cli.ListValue{To: &t.AllowedCNs}, "peer-cert-allowed-cn", "accept only peer certificates with one of these common names")

@@ -17,7 +17,7 @@ func CheckFiles(prefix string, info *tlsinfo.TLSInfo) error {
 	var cas []*x509.Certificate
 	if info.TrustedCAFile != "" {
 		flag := prefix + "trusted-ca-file"
-		text, err := textfile.Read(info.TrustedCAFile)
+		text, err := tlsserve.ReadCAs(info.TrustedCAFile)
 		if err != nil {
 			return flagerr.Invalid(flag, "%v", err).Fix("check that the file exists and is readable")
 		}
