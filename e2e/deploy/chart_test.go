@@ -18,6 +18,7 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
+	networkingv1 "k8s.io/api/networking/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
@@ -157,6 +158,35 @@ func TestChartKeepsPods(t *testing.T) {
 	}
 }
 
+// TestClusterReleasedValues: with the values of the latest release, the pods, their certificates and their network are unchanged.
+// It only renders the charts, but has this name because the stage "chart" provides the release.
+func TestClusterReleasedValues(t *testing.T) {
+	source := *releasedDir
+	if source == "" {
+		cannot(t, "needs -released; see .ci/chart")
+	}
+	specs := func(chart, flag string) (all []any) {
+		text, err := helmTemplate(t, chart, "pontoon", "--set=image.tag=same", flag)
+		must(t, err)
+		for _, object := range decode(t, text) {
+			switch o := object.(type) {
+			case *appsv1.StatefulSet, *corev1.Service, *networkingv1.NetworkPolicy, *certmanagerv1.Certificate, *certmanagerv1.Issuer:
+				all = append(all, reflect.ValueOf(o).Elem().FieldByName("Spec").Interface())
+			case *batchv1.Job:
+				all = append(all, o.Spec.Template.Spec.Volumes)
+			}
+		}
+		return all
+	}
+	released := filepath.Join(source, "deploy/helm/pontoon")
+	for _, file := range []string{"deploy/helm/pontoon/values.yaml", "e2e/deploy/testdata/values.yaml", "e2e/deploy/testdata/pools.yaml"} {
+		flag := "--values=" + filepath.Join(source, file)
+		if got, want := specs(chart, flag), specs(released, flag); !reflect.DeepEqual(got, want) {
+			t.Errorf("%s: got %+v\nwant %+v", file, got, want)
+		}
+	}
+}
+
 func TestChartReplacesDefaults(t *testing.T) {
 	objects := render(t, "--set=podSecurityContext.runAsNonRoot=true,securityContext.privileged=false,backup.location=s3://b",
 		"--set=nodeSelector.disk=nvme,pools.a.replicaCount=1,pools.a.nodeSelector.role=events,pools.b.replicaCount=1",
@@ -276,6 +306,13 @@ func TestChartRejectsInvalidValues(t *testing.T) {
 		"backup.location=/mnt/backups": "set backup.volumeClaim",
 		"config.data-dir=/tmp":         "data-dir",
 		"pools.a.zone=a":               "replicaCount",
+
+		"auth.enabled=true":                   "set auth.rootPasswordSecret",
+		"tls.peerCA=own":                      "peerCA",
+		"networkPolicy.namespaceSelector.a=b": "namespaceSelector",
+
+		"image.tag=0.9.0,auth.enabled=true,auth.rootPasswordSecret=a": "0.10.0 or later",
+		"image.tag=0.9.0,tls.enabled=true,tls.peerCA=prepare":         "0.10.0 or later",
 
 		"replicaCount=0,pools.a.replicaCount=2":           "at least 3",
 		"pools.a.replicaCount=1,pools.a.config.name=x":    "name",

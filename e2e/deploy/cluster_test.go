@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"cmp"
+	"crypto/tls"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -46,12 +47,16 @@ type cluster struct {
 	// rendered applies the output of helm template without its hooks, as GitOps tools do. values are its flags so far.
 	rendered bool
 	values   []string
+	// valuesFile is passed to the next apply that succeeds. Later ones reuse its values.
+	valuesFile string
 	// deployer is the Kubernetes user that applies the chart. The default is the cluster's admin.
 	deployer string
 	// pools spreads the pods over one pool for each zone.
 	pools bool
 	// user and password are set once authentication is enabled.
 	user, password string
+	// clientTLS is set if the cluster has TLS.
+	clientTLS *tls.Config
 	// available is set while every range must have quorum.
 	available atomic.Bool
 }
@@ -170,18 +175,25 @@ func (c *cluster) createSecret(name string, data map[string][]byte) {
 
 // apply installs the chart, or changes some of its values.
 func (c *cluster) apply(values string) error {
+	flags := []string{"--set", values}
+	if c.valuesFile != "" {
+		flags = append(flags, "--values", c.valuesFile)
+	}
 	if !c.rendered {
-		_, err := c.run("helm", "upgrade", "--install", "pontoon", c.chart, "--reuse-values", "--timeout", stepTimeout.String(),
-			"--kube-as-user="+c.deployer, "--set", values)
+		_, err := c.run("helm", append([]string{"upgrade", "--install", "pontoon", c.chart, "--reuse-values",
+			"--timeout", stepTimeout.String(), "--kube-as-user=" + c.deployer}, flags...)...)
+		if err == nil {
+			c.valuesFile = ""
+		}
 		return err
 	}
-	flags := append(slices.Clone(c.values), "--set", values)
+	flags = slices.Concat(c.values, flags)
 	text, err := c.run("helm", append([]string{"template", "pontoon", c.chart, "--no-hooks", "--kube-version=1.34.0"}, flags...)...)
 	c.check(err)
 	file := filepath.Join(c.api.dir, "rendered.yaml")
 	c.check(os.WriteFile(file, []byte(text), 0o600))
 	if _, err = c.run("kubectl", "apply", "--as="+c.deployer, "-f", file); err == nil {
-		c.values = flags
+		c.values, c.valuesFile = flags, ""
 	}
 	return err
 }
@@ -286,7 +298,7 @@ func (c *cluster) scale(n int) {
 // decommission runs that command in a pod.
 func (c *cluster) decommission(in string, args ...string) {
 	c.t.Helper()
-	_, err := c.kubelet.pod(in).exec("pontoon", append([]string{"node", "decommission", "--yes"}, args...)...)
+	_, err := c.kubelet.pod(in).exec("pontoon", c.withUser(append([]string{"node", "decommission", "--yes"}, args...))...)
 	c.check(err)
 }
 
@@ -366,7 +378,9 @@ func (c *cluster) restore(n int, values string) {
 	c.uninstall()
 	size, _ := c.size(n)
 	values = size + "," + backupVolume + ",restore.location=/mnt/backups/old,restore.replicas=3," + values
-	c.rejects(values, "claims") // pods with data would ignore the backup
+	if !c.rendered {
+		c.rejects(values, "claims") // pods with data would ignore the backup
+	}
 	c.api.must("delete", "persistentvolumeclaims", "--selector=app.kubernetes.io/name=pontoon")
 	c.deploy(n, values)
 }

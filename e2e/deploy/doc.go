@@ -10,6 +10,7 @@
 // The TestCluster scenarios run the chart on Kubernetes' apiserver, controllers and scheduler:
 //
 //	scenarios_test.go  what operators do, and what fails meanwhile
+//	production_test.go values-production.yaml, for a new release and for an existing one
 //	access_test.go     nodes and operators with limited access to Kubernetes
 //	cluster_test.go    the steps of the scenarios
 //	workload_test.go   the clients that judge them, with quorum_test.go

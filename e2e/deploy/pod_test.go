@@ -265,15 +265,31 @@ func (p *pod) mountVolume(v *corev1.Volume, target string) error {
 		return syscall.Mount(filepath.Join(p.k.dir, string(claim.UID)), target, "", syscall.MS_BIND, "")
 	case v.Projected != nil && v.Projected.Sources[0].ServiceAccountToken != nil:
 		return p.mountToken(target)
-	case v.Secret != nil:
-		var secret corev1.Secret
-		err := p.k.api.get(namespacePath+"secrets/"+v.Secret.SecretName, &secret)
-		for name, data := range secret.Data {
-			err = errors.Join(err, os.WriteFile(filepath.Join(target, name), data, 0o644))
+	case v.Projected != nil:
+		var err error
+		for _, source := range v.Projected.Sources {
+			err = errors.Join(err, p.mountSecret(source.Secret.Name, source.Secret.Items, target))
 		}
 		return err
+	case v.Secret != nil:
+		return p.mountSecret(v.Secret.SecretName, v.Secret.Items, target)
 	}
 	return fmt.Errorf("the test's kubelet does not support the type of volume %s", v.Name)
+}
+
+// mountSecret writes some keys of a Secret, or all if there are no items. It waits even for an optional Secret.
+func (p *pod) mountSecret(name string, items []corev1.KeyToPath, target string) error {
+	var secret corev1.Secret
+	err := p.k.api.get(namespacePath+"secrets/"+name, &secret)
+	if items == nil {
+		for key := range secret.Data {
+			items = append(items, corev1.KeyToPath{Key: key, Path: key})
+		}
+	}
+	for _, item := range items {
+		err = errors.Join(err, os.WriteFile(filepath.Join(target, item.Path), secret.Data[item.Key], 0o644))
+	}
+	return err
 }
 
 // mountToken writes the files with which the pod calls the apiserver. The token is never renewed.

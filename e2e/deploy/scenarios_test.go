@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -13,9 +14,12 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// startReleased is startCluster with the images of earlier releases.
+// startReleased is startCluster with the images of all earlier releases.
 func startReleased(t *testing.T) *cluster {
-	dirs := append(strings.Split(*interimDirs, ","), *releasedDir, *budgetsDir, *legacyDir)
+	return startWithImages(t, append(strings.Split(*interimDirs, ","), *releasedDir, *budgetsDir, *legacyDir)...)
+}
+
+func startWithImages(t *testing.T, dirs ...string) *cluster {
 	if slices.Contains(dirs, "") {
 		cannot(t, "needs -released, -interim, -released-0.5 and -released-0.4; see .ci/chart")
 	}
@@ -48,7 +52,7 @@ func (c *cluster) deployReleased(dir string) {
 
 // TestClusterLifecycle takes a cluster from the latest release to a restore.
 func TestClusterLifecycle(t *testing.T) {
-	c := startReleased(t)
+	c := startWithImages(t, *releasedDir)
 	if c == nil {
 		return
 	}
@@ -234,6 +238,12 @@ func TestClusterRequiredZones(t *testing.T) {
 	c.deploy(5, "config.leader-policy=spread")
 }
 
+// An age key whose bytes are all 0x42.
+const (
+	identity  = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX"
+	recipient = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj"
+)
+
 // TestClusterLargeRestore restores an earlier revision of an encrypted backup into zone pools, on volumes that are
 // smaller than the data.
 func TestClusterLargeRestore(t *testing.T) {
@@ -241,12 +251,7 @@ func TestClusterLargeRestore(t *testing.T) {
 	if c == nil {
 		return
 	}
-	const (
-		dataMiB, volumeMiB = 224, 192
-		// A key whose bytes are all 0x42.
-		identity  = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX"
-		recipient = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj"
-	)
+	const dataMiB, volumeMiB = 224, 192
 	blob := func(i int) (key, value string) {
 		incompressible := make([]byte, 1<<20)
 		_, _ = rand.NewChaCha8([32]byte{byte(i)}).Read(incompressible)
@@ -325,6 +330,40 @@ func TestClusterLostPods(t *testing.T) {
 	c.settle(6)
 	c.available.Store(true)
 	load.finish()
+}
+
+// TestClusterOutgrown: as with Kustomize, the pods expect only three nodes. Those lose their volumes while the fourth is down.
+func TestClusterOutgrown(t *testing.T) {
+	c := startCluster(t)
+	if c == nil {
+		return
+	}
+	c.rendered = true
+	c.deploy(4, "replicaCount=4,config.bootstrap-expect=3")
+	c.api.await("pontoon-3", "get", "service", "pontoon-peers", "-o=jsonpath={.metadata.annotations.pontoon-members}")
+	c.kubelet.held.Store("pontoon-3", true)
+	_, all := c.size(4)
+	for _, name := range all[:3] { // so that none of them meets a node with data
+		c.kubelet.held.Store(name, true)
+		c.api.must("delete", "persistentvolumeclaim", "data-"+name, "--wait=false")
+	}
+	c.api.must(append([]string{"delete", "pods"}, all...)...)
+	for _, name := range all[:3] {
+		c.kubelet.held.Delete(name)
+	}
+	advice := regexp.MustCompile(`run: kubectl (annotate .* pontoon-members-)`)
+	var found [][]string
+	c.eventually(func() error {
+		found = advice.FindAllStringSubmatch(c.kubelet.log("pontoon-0"), -1)
+		_, unready := c.kubelet.anyReady()
+		c.check(expect(unready != nil, "a second cluster has started"))
+		return expect(len(found) > 1, "pontoon-0 does not wait for the fourth pod")
+	})
+	c.api.must(strings.Fields(found[0][1])...)
+	c.eventually(func() error {
+		_, err := c.kubelet.anyReady()
+		return err
+	})
 }
 
 // TestClusterHooks: a scale-in fails while a leaving node is down, skips a pod that never ran, and works with

@@ -9,6 +9,7 @@ import (
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"fmt"
+	"io"
 	"math/big"
 	"net"
 	"path/filepath"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	certmanagerv1 "github.com/cert-manager/cert-manager/pkg/apis/certmanager/v1"
+	"golang.org/x/net/http2"
 )
 
 // usages are those that the manifests ask for.
@@ -31,11 +33,9 @@ type issuer struct {
 	key  *ecdsa.PrivateKey
 }
 
-func newIssuer(t *testing.T) *issuer {
+func newIssuer(t *testing.T, name string) *issuer {
 	i := &issuer{t: t, cert: &x509.Certificate{
-		Subject: pkix.Name{
-			CommonName: "pontoon-ca",
-		}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+		Subject: pkix.Name{CommonName: name}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}}
 	i.cert, i.key = i.issue(i.cert)
 	return i
@@ -98,7 +98,7 @@ func TestClusterTLS(t *testing.T) {
 	if c == nil {
 		return
 	}
-	ca := newIssuer(t)
+	ca := newIssuer(t, "pontoon-ca")
 	for _, cert := range find[*certmanagerv1.Certificate](render(t, "--set", "tls.enabled=true")) {
 		c.createSecret(cert.Spec.SecretName, ca.secret(&cert.Spec))
 	}
@@ -114,29 +114,41 @@ func TestClusterTLS(t *testing.T) {
 		t.Errorf("a client without a certificate gets %s", out)
 	}
 	for certificate, open := range map[string]bool{"peers": true, "clients": false} {
-		if err := ca.greet(pod, 2380, filepath.Join(pod.root, "tls", certificate)); (err == nil) != open {
+		dir := filepath.Join(pod.root, "tls", certificate)
+		pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key"))
+		must(t, err)
+		if err := ca.greet(pod, 2380, &pair); (err == nil) != open {
 			t.Errorf("the peer port, with the certificate for %s: %v", certificate, err)
 		}
 	}
 }
 
-// greet connects to a port of a pod with a certificate, and waits for the server's first byte.
-func (i *issuer) greet(p *pod, port int, secret string) error {
-	cert, err := tls.LoadX509KeyPair(filepath.Join(secret, "tls.crt"), filepath.Join(secret, "tls.key"))
-	if err != nil {
-		return err
-	}
+// client returns a client's certificate.
+func (i *issuer) client(commonName string) *tls.Certificate {
+	cert, key := i.issue(&x509.Certificate{Subject: pkix.Name{CommonName: commonName}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	return &tls.Certificate{Certificate: [][]byte{cert.Raw}, PrivateKey: key, Leaf: cert}
+}
+
+// config trusts the issuer, and presents a certificate even if the server asks for another CA's.
+func (i *issuer) config(cert *tls.Certificate) *tls.Config {
 	trusted := x509.NewCertPool()
 	trusted.AddCert(i.cert)
-	conn, err := tls.Dial("tcp", fmt.Sprintf("%s:%d", p.ip, port), &tls.Config{
-		Certificates: []tls.Certificate{cert}, RootCAs: trusted, NextProtos: []string{"h2"},
-		ServerName: p.host(),
-	})
+	return &tls.Config{RootCAs: trusted, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return cert, nil }}
+}
+
+// greet connects to a port of a pod with a certificate, and waits for the server's first byte.
+func (i *issuer) greet(p *pod, port int, cert *tls.Certificate) error {
+	config := i.config(cert)
+	config.NextProtos, config.ServerName = []string{"h2"}, p.host()
+	conn, err := tls.Dial("tcp", fmt.Sprintf("%s:%d", p.ip, port), config)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
 	if err := conn.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+		return err
+	}
+	if _, err := io.WriteString(conn, http2.ClientPreface); err != nil { // the client port waits for it
 		return err
 	}
 	_, err = conn.Read(make([]byte, 1))

@@ -39,6 +39,7 @@ type workload struct {
 	mu      sync.Mutex       // held by writers for the fields below
 	written map[int64]string // the keys of acknowledged puts, by revision
 	slowest time.Duration
+	failed  []error // of the attempts that were repeated
 }
 
 // client connects through the chart's Service.
@@ -54,7 +55,7 @@ func (c *cluster) client() *clientv3.Client {
 	retry.Backoff.MaxDelay = time.Second
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"pontoon.pontoon.svc:2379"}, Logger: zap.NewNop(), Username: c.user, Password: c.password,
-		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
+		TLS: c.clientTLS, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
 		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial), grpc.WithConnectParams(retry)},
 	})
 	must(c.t, err)
@@ -144,6 +145,9 @@ func (w *workload) retry(what string, request func(context.Context) error) error
 		if !retryable(err) || time.Since(began) > retryTimeout {
 			return fmt.Errorf("failed to %s for %v: %w", what, time.Since(began), err)
 		}
+		w.mu.Lock()
+		w.failed = append(w.failed, fmt.Errorf("%s: %w", what, err))
+		w.mu.Unlock()
 	}
 }
 

@@ -1,4 +1,4 @@
-# The manual's page docs/deploy/kubernetes.md explains these values.
+# The manual's page docs/deploy/kubernetes.md explains these values. For production, start from values-production.yaml.
 
 # The number of nodes outside pools. Lowering it decommissions the last nodes before their pods are deleted.
 # With those of the pools, there must be at least 3.
@@ -46,6 +46,9 @@ tls:
   enabled: false
   # Issue the certificates with cert-manager. Otherwise, create the Secrets NAME-clients and NAME-peers.
   certManager: true
+  # shared: the chart's CA signs the nodes' certificates too. separate: they have their own CA, and are in the Secret NAME-nodes.
+  # An existing release goes through shared, prepare, switch and separate, with a complete rollout for each.
+  peerCA: shared
   # The issuer of the server and client certificates, such as {kind: ClusterIssuer, name: ca}. Default: the chart's own.
   clientIssuer: {}
   # Additional names in the server certificate.
@@ -86,8 +89,12 @@ monitoring:
   dashboard: false
 
 auth:
-  # Once authentication is enabled: a Secret with root's password under the key "password", for the chart's jobs.
+  # Start a new cluster with authentication enabled, and with the user root. This does not change an existing cluster.
+  enabled: false
+  # A Secret with root's password, without a final newline, under the key "password". The chart's jobs log in with it.
   rootPasswordSecret: ""
+  # A Secret with --initial-cluster-token under the key "token". Default: NAME.NAMESPACE, which is no secret.
+  clusterTokenSecret: ""
 
 # Flags of pontoon server, without their dashes. For example, leader-policy: spread
 config: {}
@@ -95,6 +102,8 @@ config: {}
 # Only pods with the label pontoon-client: "true" can connect.
 networkPolicy:
   enabled: true
+  # A label selector for the other namespaces whose pods may be clients. Default: all.
+  namespaceSelector: {}
 
 # Keeps rollouts and scale-in from losing quorum. The policies are cluster-scoped.
 admissionPolicy:
@@ -108,6 +117,10 @@ publishMembers:
 #   podSecurityContext: {runAsNonRoot: true, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}
 podSecurityContext: {}
 securityContext: {}
+
+# For files such as a CRL, JWT keys or a private CA. The nodes and the backup job get them.
+extraVolumes: []
+extraVolumeMounts: []
 
 commonLabels: {}
 extraEnv: []

@@ -45,7 +45,15 @@ of a name stays. It keeps the place of the first, unless it is a flag: a variabl
 {{- end }}
 - {name: PONTOON_JOIN, value: "$(SCHEME)://{{ $name }}-peers.$(POD_NAMESPACE).svc:2380"}
 # Nodes with another token cannot join. In the pod template, so that a change restarts the members that check it.
+{{- with $values.auth.clusterTokenSecret }}
+- name: PONTOON_INITIAL_CLUSTER_TOKEN
+  valueFrom: {secretKeyRef: {name: {{ quote . }}, key: token}}
+{{- else }}
 - {name: PONTOON_INITIAL_CLUSTER_TOKEN, value: "{{ $name }}.$(POD_NAMESPACE)"}
+{{- end }}
+{{- if $values.auth.enabled }}
+- {name: PONTOON_INITIAL_ROOT_PASSWORD_FILE, value: /auth/password}
+{{- end }}
 - {name: PONTOON_LISTEN_PEER_URLS, value: "$(SCHEME)://:2380"}
 - name: PONTOON_INITIAL_ADVERTISE_PEER_URLS
   value: $(SCHEME)://$(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc:2380
@@ -59,6 +67,9 @@ of a name stays. It keeps the place of the first, unless it is a flag: a variabl
 - {name: {{ $prefix }}_KEY_FILE, value: {{ $dir }}/tls.key}
 - {name: {{ $prefix }}_TRUSTED_CA_FILE, value: {{ $dir }}/ca.crt}
 - {name: {{ $prefix }}_CLIENT_CERT_AUTH, value: "true"}
+{{- end }}
+{{- if include "pontoon.trustsBothCAs" .root }}
+- {name: PONTOON_PEER_TRUSTED_CA_FILE, value: /tls/peer-cas}
 {{- end }}
 - {name: PONTOON_PEER_CERT_ALLOWED_CN, value: pontoon-peer}
 # The common name identifies nodes. Checking addresses too would reject a new pod until DNS has its IP.

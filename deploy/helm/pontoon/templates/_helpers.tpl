@@ -66,10 +66,11 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- define "pontoon.volumes" -}}
 {{- $values := .root.Values }}
 {{- $volumes := dict "/tmp" (dict "name" "tmp" "emptyDir" dict) }}
-{{- range $use := and $values.tls.enabled (list "clients" (and .node "peers") | compact) | default list }}
-{{- $secret := dict "secretName" (printf "%s-%s" (include "pontoon.fullname" $.root) $use) "defaultMode" 0440 }}
-{{- $_ := set $volumes (print "/tls/" $use) (dict "name" (print "tls-" $use) "secret" $secret) }}
+{{- if $values.tls.enabled }}
+{{- $secret := dict "secretName" (print (include "pontoon.fullname" .root) "-clients") "defaultMode" 0440 }}
+{{- $_ := set $volumes "/tls/clients" (dict "name" "tls-clients" "secret" $secret) }}
 {{- end }}
+{{- if .node }}{{ $volumes = merge $volumes (include "pontoon.nodeSecrets" .root | fromJson) }}{{ end }}
 {{- with and (or .node .backups) $values.backup.volumeClaim }}
 {{- $_ := set $volumes "/mnt/backups" (dict "name" "backups" "persistentVolumeClaim" (dict "claimName" .)) }}
 {{- end }}
@@ -79,9 +80,16 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- range $path, $volume := $volumes }}
   - {name: {{ .name }}, mountPath: {{ $path }}{{ if .secret }}, readOnly: true{{ end }}}
 {{- end }}
+{{- $extra := ternary $values dict (not (empty (or .node .backups))) }}
+{{- range $extra.extraVolumeMounts }}
+  - {{ toJson . }}
+{{- end }}
 volumes:
 {{- range $volumes }}
 {{ list . | toYaml }}
+{{- end }}
+{{- range $extra.extraVolumes }}
+- {{ toJson . }}
 {{- end }}
 {{- end }}
 

@@ -8,6 +8,21 @@
 {{- fail (printf "invalid replicaCount: expected at least 3 nodes in all pools together, got %d" (len $pods)) }}
 {{- end }}
 
+{{- /* The placeholders of values-production.yaml. The schema rejects those for backups. */}}
+{{- range $sets }}
+{{- range $key, $value := dict "size.storageClass" .size.storageClass "config.audit-reads" (get (.config | default dict) "audit-reads") }}
+{{- if eq (toString $value) "REQUIRED" }}{{ fail (printf "set %s, as values-production.yaml describes" $key) }}{{ end }}
+{{- end }}
+{{- end }}
+
+{{- if and .Values.auth.enabled (not .Values.auth.rootPasswordSecret) }}
+{{- fail "auth.enabled needs root's password: set auth.rootPasswordSecret" }}
+{{- end }}
+{{- /* Earlier releases would start without authentication, and cannot trust two CAs. */}}
+{{- if and (regexMatch "^v?0[.][0-9][.]" (toString .Values.image.tag)) (or .Values.auth.enabled (include "pontoon.trustsBothCAs" .)) }}
+{{- fail "auth.enabled and a change of tls.peerCA need Pontoon 0.10.0 or later: change image.tag first" }}
+{{- end }}
+
 {{- /* Under another name, Helm would replace the cluster with an empty one. */}}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
 {{- $old := dig "serviceName" "" .spec | trimSuffix "-peers" }}
@@ -31,6 +46,22 @@
 {{- end }}
 {{- if and $scheme (ne $scheme (include "pontoon.scheme" .)) }}
 {{- fail (printf "cannot change tls.enabled: the cluster uses %s; restore a backup into a new release with restore.location instead" $scheme) }}
+{{- end }}
+
+{{- /* Nodes accept each other's certificates only if they are at most one step apart. */}}
+{{- if .Values.tls.enabled }}
+{{- $steps := dict "shared" 0 "prepare" 1 "switch" 2 "separate" 3 }}
+{{- $wanted := include "pontoon.peerCA" . }}
+{{- $existing := list }}
+{{- range $live.sets }}{{ $existing = append $existing .spec.template }}{{ end }}
+{{- range $live.pods }}{{ $existing = append $existing (lookup "v1" "Pod" $.Release.Namespace .) }}{{ end }}
+{{- range compact $existing }}
+{{- $step := dig "metadata" "annotations" "pontoon-peer-ca" "shared" . }}
+{{- $distance := sub (get $steps $wanted) (get $steps $step) }}
+{{- if or (gt $distance 1) (lt $distance -1) }}
+{{- fail (printf "cannot change tls.peerCA to %s while pods have %s: go through shared, prepare, switch and separate, and wait for each rollout" $wanted $step) }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- range $setName, $set := $sets }}

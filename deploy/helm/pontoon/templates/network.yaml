@@ -14,9 +14,17 @@ spec:
     ports:
     - {port: peer}
     - {port: client}
+  {{- with .Values.networkPolicy.namespaceSelector }}
+  # Clients are pods with this label, in this namespace or a selected one.
+  - from:
+    - podSelector:
+        matchLabels: {pontoon-client: "true"}
+    - namespaceSelector: {{ toJson . }}
+  {{- else }}
   # Clients are pods with this label, in any namespace.
   - from:
     - namespaceSelector: {}
+  {{- end }}
       podSelector:
         matchLabels: {pontoon-client: "true"}
     ports:

@@ -31,7 +31,8 @@ spec:
   template:
     metadata:
       labels: {{- merge dict $own (include "pontoon.podLabels" $ | fromJson) | toYaml | nindent 8 }}
-      {{- with $.Values.podAnnotations }}
+      {{- $peerCA := include "pontoon.peerCA" $ }}
+      {{- with merge (ternary dict (dict "pontoon-peer-ca" $peerCA) (eq $peerCA "shared")) ($.Values.podAnnotations | default dict) }}
       annotations: {{ toJson . }}
       {{- end }}
     spec:

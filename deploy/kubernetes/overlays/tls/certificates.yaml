@@ -37,7 +37,7 @@ spec:
   issuerRef: {"kind":"Issuer","name":"pontoon-ca"}
 ---
 # Nodes are servers and clients of each other. They accept only certificates with this common name, because
-# the same CA issues client certificates.
+# the same CA may issue client certificates.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
