@@ -26,6 +26,7 @@ var pages = []string{
 	"docs/operate/audit-log.md",
 	"docs/develop/go-client-option.md",
 	"docs/develop/embedding.md",
+	"docs/deploy/going-to-production.md",
 	"docs/deploy/bootstrapping.md",
 	"docs/develop/guarantees.md",
 	"docs/operate/finding-hot-spots.md",
@@ -141,6 +142,20 @@ func sectionOf(sections map[string]string, words []string) string {
 		return sections[command]
 	}
 	return ""
+}
+
+// TestShippedSettings: the file for systemd has every setting of a production node, at least as a comment.
+func TestShippedSettings(t *testing.T) {
+	shipped := read(t, "deploy/systemd/pontoon.env")
+	settings := regexp.MustCompile(`(?m)^PONTOON_\w+=`).FindAllString(read(t, "docs/deploy/going-to-production.md"), -1)
+	if len(settings) == 0 {
+		t.Error("found no settings")
+	}
+	for _, setting := range settings {
+		if !strings.Contains(shipped, setting) {
+			t.Errorf("pontoon.env lacks %s", setting)
+		}
+	}
 }
 
 // TestSearchTerms checks that the words which operators search for lead to the right page.

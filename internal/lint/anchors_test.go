@@ -23,6 +23,7 @@ var (
 // to docs. Operators keep those files during an upgrade, so the links must keep working.
 var releasedLinks = []string{
 	"deploy/adopting-etcd.md#standbys",
+	"deploy/going-to-production.md",
 	"deploy/kubernetes.md",
 	"operate/monitoring.md",
 	"operate/point-in-time-recovery.md#monitoring",

@@ -37,3 +37,19 @@ etcdctl() (
 )
 
 member_id() { etcdctl member list | awk -F ', ' -v name="$1" '$3 == name { print $1 }'; }
+
+# start_unit NAME ZONE CLIENT PEER: starts a node as systemd would, with n1/pontoon.env and the files in the directory NAME.
+start_unit() (
+  set -a
+  source <(sed "s,/etc/pontoon,$MANUAL_DIR/$1," n1/pontoon.env)
+  PONTOON_NAME=$1 PONTOON_NODE_LABELS=zone=$2 PONTOON_DATA_DIR=${PONTOON_DATA_DIR%/*}/$1
+  PONTOON_LISTEN_CLIENT_URLS=https://$3 PONTOON_ADVERTISE_CLIENT_URLS=https://$3
+  PONTOON_LISTEN_PEER_URLS=https://$4 PONTOON_INITIAL_ADVERTISE_PEER_URLS=https://$4
+  "$MANUAL_PONTOON" server >> "$1.log" 2>&1 &
+)
+
+# use_age_key FILE stands in for age-keygen. The bytes of the key are all 0x42.
+use_age_key() {
+  echo AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX > "$1"
+  export RECIPIENT=age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj
+}
