@@ -48,6 +48,9 @@ jobs:
     permissions:
       contents: write
       packages: write
+    outputs:
+      image: ${{ steps.upload.outputs.image }}
+      chart: ${{ steps.upload.outputs.chart }}
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
@@ -62,9 +65,34 @@ jobs:
         with:
           name: dist
           path: dist
-      - run: deploy/release publish ghcr.io/pontoon-kv
+      - id: upload
+        run: deploy/release publish ghcr.io/pontoon-kv
         env:
           GH_REPO: ${{ github.repository }}
           GH_TOKEN: ${{ secrets.GITHUB_TOKEN }}
           REGISTRY_USER: ${{ github.actor }}
           REGISTRY_PASSWORD: ${{ secrets.GITHUB_TOKEN }}
+  # Records build provenance. As a separate job it can be rerun after the release is published, and runs none of our code.
+  attest:
+    needs: publish
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+      id-token: write
+      attestations: write
+    steps:
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: dist
+          path: dist
+      - uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
+        with:
+          subject-path: dist/*
+      - uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
+        with:
+          subject-name: ghcr.io/pontoon-kv/pontoon
+          subject-digest: ${{ needs.publish.outputs.image }}
+      - uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
+        with:
+          subject-name: ghcr.io/pontoon-kv/charts/pontoon
+          subject-digest: ${{ needs.publish.outputs.chart }}
