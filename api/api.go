@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/lease"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -191,6 +192,7 @@ type Deps struct {
 	Records   admin.Records
 	Quotas    *quota.Table
 	Tenants   *tenancy.Node
+	Retention setting.RetentionPolicy // by the node's flags
 	Splits    admin.Splits
 	Throttle  *throttle.Gate
 	Heat      *heat.Ring

@@ -26,6 +26,10 @@ func (fakeRecords) QuotaSet(context.Context, setting.Caller, *pontoonpb.QuotaSet
 	return &pontoonpb.QuotaSetResponse{}, nil
 }
 
+func (fakeRecords) RetentionSet(context.Context, setting.Caller, *pontoonpb.RetentionSetRequest) (*pontoonpb.RetentionSetResponse, error) {
+	return &pontoonpb.RetentionSetResponse{}, nil
+}
+
 func (fakeRecords) BackupSchedule(context.Context, setting.Caller, *pontoonpb.BackupScheduleRequest) (*pontoonpb.BackupScheduleResponse, error) {
 	return &pontoonpb.BackupScheduleResponse{}, nil
 }

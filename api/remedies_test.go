@@ -26,6 +26,7 @@ var remedySteps = map[string]string{
 	"pontoon balance resume":         "Admin/SettingPut balance",
 	"pontoon balance settings":       "Admin/SettingPut balance",
 	"pontoon cluster finish-upgrade": "Admin/FinishUpgrade",
+	"pontoon cluster retention":      "Admin/RetentionSet",
 	"pontoon cluster settings":       "Admin/SettingPut custom",
 	"pontoon cluster status":         "Admin/Overview",
 	"pontoon debug bundle":           "Admin/NodeDebug",

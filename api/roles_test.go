@@ -32,7 +32,7 @@ var leastRole = map[string][]string{
 	// These reveal values or others' activity, grant access, destroy data or cannot be undone.
 	"root": {
 		"Admin/Keys", "Admin/Audit", "Admin/SnapshotSave", "Admin/FinishUpgrade", "Recovery/RecoveryPlan", "Recovery/RangeRecover",
-		"Admin/QuotaSet", "Admin/BackupSchedule", "Admin/BackupStart", "Admin/BackupStatus", "Admin/AdoptionRelease",
+		"Admin/QuotaSet", "Admin/RetentionSet", "Admin/BackupSchedule", "Admin/BackupStart", "Admin/BackupStatus", "Admin/AdoptionRelease",
 		"LeaseOwners/ListOwned", "LeaseOwners/GrantOwned", "LeaseOwners/RevokeOwned",
 		"Namespaces/NamespaceSet", "Namespaces/NamespaceRemove",
 		"Tenants/TenantCreate", "Tenants/TenantDelete", "Tenants/TenantForget", "Tenants/TenantRaiseStart",

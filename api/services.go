@@ -120,7 +120,7 @@ func New(cfg Config, deps Deps) (*Services, error) {
 	svc.shutdown, svc.endCalls = context.WithCancel(context.Background())
 	svc.served = tasks.New(servedMax)
 	svc.admin = svc.newAdmin(deps)
-	svc.tenants = svc.newTenants(deps.Tenants)
+	svc.tenants = svc.newTenants(deps.Tenants, deps.Retention)
 	svc.streams = tasks.New(streamsMax)
 	svc.renewalChecks = keepalive.NewChecks()
 	return svc, nil

@@ -9,16 +9,17 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/namespace"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-func (svc *Services) newTenants(node *tenancy.Node) *tenants.Service {
+func (svc *Services) newTenants(node *tenancy.Node, retention setting.RetentionPolicy) *tenants.Service {
 	leases := &leaseOwnerServer{leases: leaseServer{svc: svc, seesAll: true}}
 	return tenants.New(tenants.Deps{
-		Node: *node, Timeout: svc.timeout, KV: svc.KV(), Cluster: svc.Cluster(), Leases: leases,
+		Node: *node, Retention: retention, Timeout: svc.timeout, KV: svc.KV(), Cluster: svc.Cluster(), Leases: leases,
 		Passwords: svc.auth.Passwords, Users: (&authServer{svc: svc}).copy, Change: svc.proposeAuth,
 		Load: svc.admin.LoadByUser, Ranges: svc.client, RangeRows: svc.admin.Ranges, ClusterError: svc.clusterError,
 	})

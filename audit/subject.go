@@ -252,7 +252,7 @@ func (s *subject) describeAdmin(req, resp any) {
 	case *pontoonpb.SettingRecord:
 		s.describeSetting(r)
 	case *pontoonpb.BalanceSetRequest, *pontoonpb.RuleSetRequest, *pontoonpb.QuotaSetRequest, *pontoonpb.BackupScheduleRequest,
-		*pontoonpb.BackupStartRequest:
+		*pontoonpb.BackupStartRequest, *pontoonpb.RetentionSetRequest:
 		text, _ := protojson.Marshal(r.(proto.Message)) // a request that was decoded has a JSON form
 		s.describeFields("", text)
 	case *pontoonpb.AdoptionReleaseRequest:

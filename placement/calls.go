@@ -72,7 +72,7 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		done(nil, status.Error(codes.Unimplemented, "pontoon: unknown placement call: upgrade this node"))
 		return
 	}
-	if condition := c.GetSettingsCondition(); condition != nil && c.GetPutSetting() != nil {
+	if condition := c.GetSettingsCondition(); condition != nil {
 		s.enqueue(proposal{command: command, condition: condition, done: func(r catalog.Result) {
 			done(&pontoonpb.PlacementReply{SettingsChecked: true}, r.Err)
 		}})

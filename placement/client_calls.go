@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/internal/session"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -22,6 +23,17 @@ import (
 // Its errors are etcd's: rpctypes.ErrGRPCCompacted for a revision at or below the floor, ErrGRPCFutureRev for
 // one that was not given out yet. If the outcome is unknown, the error is *ids.AmbiguousError.
 func (c *Client) Compact(ctx context.Context, rev ids.Revision) error {
+	return c.compact(ctx, rev, nil)
+}
+
+// CompactByRetention is Compact for a revision that was computed from some settings. It fails with ErrSettingsChanged unless
+// they have the retention that is stored when the compaction commits.
+func (c *Client) CompactByRetention(ctx context.Context, rev ids.Revision, read map[string][]byte) error {
+	prefixes := []string{setting.Retention}
+	return c.compact(ctx, rev, &pontoonpb.SettingsCondition{Prefixes: prefixes, Digest: setting.Digest(read, prefixes)})
+}
+
+func (c *Client) compact(ctx context.Context, rev ids.Revision, condition *pontoonpb.SettingsCondition) error {
 	current, floor, err := c.Confirm(ctx)
 	switch {
 	case err != nil:
@@ -31,8 +43,8 @@ func (c *Client) Compact(ctx context.Context, rev ids.Revision) error {
 	case rev > current:
 		return rpctypes.ErrGRPCFutureRev
 	}
-	_, err = c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_Compact{
-		Compact: &pontoonpb.CompactCommand{Revision: int64(rev)}}}, false)
+	compaction := &pontoonpb.PlacementCall_Compact{Compact: &pontoonpb.CompactCommand{Revision: int64(rev)}}
+	_, err = c.call(ctx, &pontoonpb.PlacementCall{Kind: compaction, SettingsCondition: condition}, false)
 	return err
 }
 

@@ -17,8 +17,9 @@ import (
 // of every release agree. That is safe because a Raft entry commits only after exactly the entries that preceded it in its
 // leader's log, whoever leads by then. The leader therefore checks the condition only while it has applied all of those that
 // change settings. Until an upgrade is finished, it checks the states of nodes in the same way (nodestates.go).
+// An automatic compaction has such a condition too, on the retention.
 
-// ErrSettingsChanged says that the condition of PutSettingsIf does not hold, and that nothing was put.
+// ErrSettingsChanged says that the condition of a call does not hold, and that nothing was changed.
 var ErrSettingsChanged = status.Error(codes.FailedPrecondition, "pontoon: the settings have changed meanwhile")
 
 // PutSettingsIf puts settings if those under the prefixes are still as they were read. No other change comes between the puts.
@@ -45,7 +46,7 @@ func (c *Client) PutSettingsIf(
 	return false, nil
 }
 
-// proposeSettings proposes the puts of a conditional proposal, if its condition holds.
+// proposeSettings proposes the commands of a conditional proposal, if its condition holds.
 func (s stateMachine) proposeSettings(g *multiraft.Group, p proposal) {
 	s.mu.Lock()
 	stored := s.mu.catalog.Settings()

@@ -63,6 +63,31 @@ func TestConditionalPut(t *testing.T) {
 	})
 }
 
+// TestCompactionNeedsItsRetention: the retention is raised after a compactor has read it, and then the sequencer fails.
+func TestCompactionNeedsItsRetention(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, ProofQuorum)
+		for c.sequencer() < 0 {
+			time.Sleep(time.Millisecond)
+		}
+		ctx, leader := t.Context(), c.sequencer()
+		client := c.nodes[(leader+1)%3].client
+		raised := map[string][]byte{setting.Retention: []byte(`{"revisions":1000}`)}
+		c.must(client.PutSetting(ctx, setting.Retention, raised[setting.Retention]))
+		if err := client.CompactByRetention(ctx, 1, nil); !errors.Is(err, ErrSettingsChanged) {
+			t.Errorf("by the flags: %v", err)
+		}
+		c.stop(leader)
+		time.Sleep(10 * time.Second)
+		earlier := map[string][]byte{setting.Retention: []byte(`{"revisions":1}`)}
+		if err := client.CompactByRetention(ctx, 1, earlier); !errors.Is(err, ErrSettingsChanged) {
+			t.Errorf("by the earlier retention, under the next leader: %v", err)
+		}
+		c.must(client.PutSetting(ctx, "b", []byte("unrelated")))
+		c.must(client.CompactByRetention(ctx, 1, raised))
+	})
+}
+
 // TestNewLeaderDefersCondition: its log may end with puts of its predecessor that it has not applied.
 func TestNewLeaderDefersCondition(t *testing.T) {
 	s := &Service{term: 2}

@@ -95,7 +95,7 @@ type proposal struct {
 	step     *decider.Request
 	done     func(catalog.Result)
 
-	condition *pontoonpb.SettingsCondition // of a command that puts a setting; nil: none
+	condition *pontoonpb.SettingsCondition // of a put of a setting, or of a compaction; nil: none
 }
 
 // waiter waits for a log entry to be applied.

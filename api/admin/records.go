@@ -15,6 +15,7 @@ type Records interface {
 	BalanceSet(context.Context, setting.Caller, *pontoonpb.BalanceSetRequest) (*pontoonpb.BalanceSetResponse, error)
 	RuleSet(context.Context, setting.Caller, *pontoonpb.RuleSetRequest) (*pontoonpb.RuleSetResponse, error)
 	QuotaSet(context.Context, setting.Caller, *pontoonpb.QuotaSetRequest) (*pontoonpb.QuotaSetResponse, error)
+	RetentionSet(context.Context, setting.Caller, *pontoonpb.RetentionSetRequest) (*pontoonpb.RetentionSetResponse, error)
 	BackupSchedule(context.Context, setting.Caller, *pontoonpb.BackupScheduleRequest) (*pontoonpb.BackupScheduleResponse, error)
 	BackupStart(context.Context, setting.Caller, *pontoonpb.BackupStartRequest) (*pontoonpb.BackupHandle, error)
 	BackupStatus(context.Context, setting.Caller, *pontoonpb.BackupHandle) (*pontoonpb.BackupStatusResponse, error)
@@ -45,6 +46,11 @@ func (s *Service) RuleSet(ctx context.Context, r *pontoonpb.RuleSetRequest) (*po
 // QuotaSet implements pontoonpb.AdminServer.
 func (s *Service) QuotaSet(ctx context.Context, r *pontoonpb.QuotaSetRequest) (*pontoonpb.QuotaSetResponse, error) {
 	return askRecords(ctx, s, s.deps.Records.QuotaSet, r)
+}
+
+// RetentionSet implements pontoonpb.AdminServer.
+func (s *Service) RetentionSet(ctx context.Context, r *pontoonpb.RetentionSetRequest) (*pontoonpb.RetentionSetResponse, error) {
+	return askRecords(ctx, s, s.deps.Records.RetentionSet, r)
 }
 
 // BackupSchedule implements pontoonpb.AdminServer.

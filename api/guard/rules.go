@@ -133,6 +133,7 @@ var rules = map[string]*Rule{
 	pontoonpb.Admin_BalanceSet_FullMethodName:      {operator, nil},
 	pontoonpb.Admin_RuleSet_FullMethodName:         {operator, nil},
 	pontoonpb.Admin_QuotaSet_FullMethodName:        {root, nil},
+	pontoonpb.Admin_RetentionSet_FullMethodName:    {root, nil},
 	pontoonpb.Admin_BackupSchedule_FullMethodName:  {root, nil},
 	pontoonpb.Admin_BackupStart_FullMethodName:     {root, nil},
 	pontoonpb.Admin_BackupStatus_FullMethodName:    {root, nil},

@@ -40,7 +40,7 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 	if err != nil {
 		return nil, err
 	}
-	resp := &pontoonpb.TenantCreateResponse{Warnings: s.warnings()}
+	resp := &pontoonpb.TenantCreateResponse{}
 	for _, m := range members.Members {
 		resp.Endpoints = append(resp.Endpoints, m.ClientURLs...)
 	}
@@ -48,6 +48,7 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 	if err != nil {
 		return nil, err
 	}
+	resp.Warnings = s.warnings(stored)
 	t := c.Tenant(r.Prefix)
 	exists := t.GetName() == r.Name && !t.Deleting && c.User(r.Name) != nil
 	if exists {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -22,6 +23,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -36,7 +38,8 @@ const (
 	leasesPerStep = 32
 )
 
-const historyStays = "automatic compaction is off, so the tenant's history stays on disk until you run `etcdctl compaction` as root"
+const historyStays = "automatic compaction is off, so the tenant's history stays on disk until you run `etcdctl compaction` as root, " +
+	"or set a retention with `pontoon cluster retention`"
 
 // TenantDelete implements pontoonpb.TenantsServer.
 func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteRequest) (*pontoonpb.TenantDeleteResponse, error) {
@@ -70,8 +73,10 @@ func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteReq
 	maps.Copy(removals, settings)
 	resp := &pontoonpb.TenantDeleteResponse{Tenant: t, Settings: slices.Sorted(maps.Keys(removals))}
 	resp.Retires = s.ask(ctx, s.deps.Placement.Retires) == nil
-	if !s.deps.AutoCompaction {
+	if retention, _ := setting.ReadRetention(stored, s.deps.Retention); retention.Off() {
 		resp.Warnings = []string{historyStays}
+	} else {
+		resp.History = fmt.Sprintf("Its history stays on disk until the first compaction after the retention of %v has passed.", retention)
 	}
 	// An outage of the adoption records must not delay the lockout. An adoption that is copying has closed the prefix.
 	optional, cancel := s.briefly(ctx)

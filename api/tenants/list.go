@@ -63,7 +63,6 @@ func (s *Service) TenantList(ctx context.Context, r *pontoonpb.TenantListRequest
 	if !r.Usage || len(tenants) == 0 {
 		return resp, nil
 	}
-	resp.Warnings = s.warnings()
 	// An unavailable range must not hide the tenants, so the parts share less time than clients usually wait.
 	add := func(what string, part func(context.Context, *pontoonpb.TenantListResponse) error) {
 		ctx, cancel := s.briefly(ctx)
@@ -74,6 +73,13 @@ func (s *Service) TenantList(ctx context.Context, r *pontoonpb.TenantListRequest
 	}
 	add("the health of the ranges", s.addOutage)
 	add("the quotas", s.addQuotas)
+	add("the retention", func(ctx context.Context, resp *pontoonpb.TenantListResponse) error {
+		stored, err := s.settings(ctx)
+		if err == nil {
+			resp.Warnings = s.warnings(stored)
+		}
+		return err
+	})
 	add("the load", s.addLoad)
 	add("the leases", s.addLeases)
 	add("the adoptions", func(ctx context.Context, resp *pontoonpb.TenantListResponse) error {

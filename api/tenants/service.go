@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -20,7 +21,8 @@ import (
 // Deps are the parts of the node that a Service uses. All calls are made on behalf of the client.
 type Deps struct {
 	tenancy.Node
-	Timeout   time.Duration // of one call to the placement group
+	Retention setting.RetentionPolicy // by the node's flags
+	Timeout   time.Duration           // of one call to the placement group
 	KV        pb.KVServer
 	Cluster   pb.ClusterServer
 	Leases    pontoonpb.LeaseOwnersServer
@@ -80,8 +82,8 @@ func (s *Service) settings(ctx context.Context) (all map[string][]byte, err erro
 	return all, err
 }
 
-func (s *Service) warnings() []string {
-	if s.deps.AutoCompaction {
+func (s *Service) warnings(stored map[string][]byte) []string {
+	if retention, _ := setting.ReadRetention(stored, s.deps.Retention); !retention.Off() {
 		return nil
 	}
 	return []string{tenancy.NoAutoCompaction + ": " + problem.TenantsUncompacted.Remedy}

@@ -1,5 +1,5 @@
 // Package records serves the admin calls that change the cluster's settings: rebalancing settings and pauses, placement rules,
-// quotas, and the schedules and requests of backups. Package setting has the table of what is stored.
+// quotas, the retention, and the schedules and requests of backups. Package setting has the table of what is stored.
 //
 // A call names only what it changes. Any node serves it, in one loop (Service.change):
 //
@@ -36,6 +36,7 @@ type Placement interface {
 	SettingsUnder(prefixes ...string) func(context.Context) (map[string][]byte, error)
 	PutSettingsIf(ctx context.Context, prefixes []string, read map[string][]byte, puts []*pontoonpb.SettingRecord) (checked bool, _ error)
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
+	RequireFeatures(ctx context.Context, features ...string) error
 }
 
 // Service implements admin.Records. Its errors are gRPC statuses, ids' typed errors, or the context's.

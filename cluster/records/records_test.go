@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/placement/setting"
@@ -71,6 +72,13 @@ func (l *leader) PutSettingsIf(_ context.Context, prefixes []string, read map[st
 
 func (l *leader) Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	return &pontoonpb.PlanReply{Nodes: l.nodes, Shortfall: l.shortfall, Rules: &pontoonpb.RuleReport{Shortfall: l.shortfall}}, nil
+}
+
+func (l *leader) RequireFeatures(_ context.Context, features ...string) error {
+	if l.old {
+		return catalog.Check(features, nil)
+	}
+	return nil
 }
 
 func errorOf[T any](_ T, err error) error { return err }

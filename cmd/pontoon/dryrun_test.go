@@ -71,6 +71,8 @@ var dryRuns = []struct {
 	{"cluster settings balance=1", 2, "pontoon balance settings"},
 	{"cluster settings rule/x={}", 1, "its prefix is"},
 	{"cluster settings rules=1", 1, "invalid batch"},
+	{"cluster retention 1h", 0, "default -> 1h"},
+	{"cluster retention --revisions -1", 2, "invalid retention"},
 	{"cluster finish-upgrade", 0, "Nothing to finalize"},
 	{"backup restore DIR --output DIR/missing/file", 1, "not a directory"},
 	{"backup prune DIR/missing --keep 1d", 1, "missing"},

@@ -42,7 +42,7 @@ var bcryptHash = regexp.MustCompile(`\$2a\$\d\d\$`)
 // operatorCommands are the commands that an operator may run, in an order in which each of them succeeds. $RANGE has the
 // planted key. $FOLLOWER has one of its replicas, and $SPARE has none.
 var operatorCommands = []string{
-	"cluster status", "cluster events", "cluster settings", "version --cluster",
+	"cluster status", "cluster events", "cluster settings", "cluster retention", "version --cluster",
 	"cluster finish-upgrade", // it only finds that there is nothing to do
 	"balance plan", "balance settings repairAfter=10m", "balance simulate --live $OUT/rules.yaml",
 	"cluster settings replication=", "quota list", "tenant list", "tenant show blue", "tenant namespace list",
@@ -60,7 +60,7 @@ var operatorCommands = []string{
 
 // rootCommands are denied to an operator, also as a dry run. $ROOT has backups that root has made.
 var rootCommands = []string{
-	"audit", "cluster settings custom=x", "range recover",
+	"audit", "cluster settings custom=x", "cluster retention 1h", "range recover",
 	"snapshot save $OUT/snapshot.db", "backup create $OUT/backups", "backup schedule $OUT/backups", "backup schedule",
 	"backup restore $ROOT --prefix /app/",
 	"quota set /app/ --keys 1", "quota remove /blue/", "tenant create green --certificate", "tenant set blue --keys 1",

@@ -72,11 +72,24 @@ func TestSavedSettingsKeepAutomaticSizes(t *testing.T) {
 	})
 }
 
-// TestDevTakesCompactionFlags follows the advice of tenant create.
-func TestDevTakesCompactionFlags(t *testing.T) {
+// TestRetentionForTenants follows the advice of tenant create.
+func TestRetentionForTenants(t *testing.T) {
 	t.Parallel()
 	withTenantHost(t, "", func(h tenantHost) {
-		h.run(0, "tenant create blue", "--auto-compaction-retention")
+		h.run(0, "tenant create blue", "pontoon cluster retention 10m")
+		h.run(0, "cluster retention", "retention off")
+		for _, invalid := range []string{"10", "0", "0s", "1h 2h", "500ms", "1h --revisions 5", "--revisions 0"} {
+			h.run(2, "cluster retention --yes "+invalid, "invalid retention")
+		}
+		h.run(2, "cluster retention 10m", "--yes")
+		h.run(0, "cluster retention 10m --dry-run", "default -> 10m")
+		h.run(0, "cluster retention 10m --yes -o json", `"applied": true`)
+		h.run(0, "cluster retention -o json", `"retentionSeconds": 600`)
+		h.run(0, "audit", "RetentionSet")
+		if _, warning := h.output("tenant", "create", "green"); warning != "" {
+			t.Errorf("with a retention: %s", warning)
+		}
+		h.run(0, "tenant delete green --yes", "after the retention of 10m has passed")
 	})
 	withTenantHost(t, "", func(h tenantHost) {
 		if _, warning := h.output("tenant", "create", "blue"); warning != "" {

@@ -70,6 +70,7 @@ func TestRestoreKeepsSettingsOfNewTenant(t *testing.T) {
 	t.Parallel()
 	withTenantHost(t, "old", func(h tenantHost) {
 		h.run(0, "tenant set old --keys 111", "")
+		h.run(0, "cluster retention 7d --yes", "")
 		h.put("/old/k", "1")
 		h.run(0, "backup create $DIR/b", "")
 		h.create("blue")
@@ -87,6 +88,7 @@ func TestRestoreKeepsSettingsOfNewTenant(t *testing.T) {
 		restored := h.restored(point).as("root")
 		restored.run(0, "tenant show blue", "(?s)of 222.*of 333")
 		restored.run(0, "tenant show old", "of 111")
+		restored.run(0, "cluster retention", "retention 7d")
 		if got := restored.storedRules(); got != blueRule {
 			t.Errorf("got the rules %s, want %s", got, blueRule)
 		}
@@ -95,6 +97,8 @@ func TestRestoreKeepsSettingsOfNewTenant(t *testing.T) {
 			offline.says("Restored settings: .*3 quotas, 1 placement rule", 0,
 				"import", filepath.Join(h.dir, "b"), "--revision", fmt.Sprint(point), "--data-dir", t.TempDir(), "--yes", flag)
 		}
+		h.run(0, "snapshot save $DIR/f", "")
+		offline.says(`Restored settings: .*the retention \(7d\)`, 0, "import", filepath.Join(h.dir, "f"), "--data-dir", t.TempDir())
 	})
 }
 

@@ -40,9 +40,8 @@ type Placement interface {
 
 // Node is what package api needs of its node in order to serve tenants.
 type Node struct {
-	Placement      Placement
-	Floors         *Floors
-	AutoCompaction bool
+	Placement Placement
+	Floors    *Floors
 }
 
 // NoAutoCompaction warns of tenants in a cluster that does not compact by itself.

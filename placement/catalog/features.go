@@ -41,6 +41,7 @@ const (
 	FeatureConditionalStates = "conditional-states"
 
 	FeatureDeletedHistory  = "deleted-history"
+	FeatureRetention       = "retention"
 	FeatureSealedManifests = "sealed-manifests"
 	FeatureEndedLeases     = "ended-leases"
 	FeatureClosedTenants   = "closed-tenants"
@@ -71,6 +72,8 @@ var gated = []feature{
 	{FeatureReservedSequencer, "reserving a node for the sequencer under load"},
 	// A replica of 0.9.0 would let the recorded deletion decrease, and its HashKV would not match the backups.
 	{FeatureDeletedHistory, "backups without the history of deleted tenants"},
+	// A node of 0.9.0 would compact by its flags.
+	{FeatureRetention, "the retention as a cluster setting"},
 	// 0.9.0 cannot read such a manifest.
 	{FeatureSealedManifests, "encrypted backups whose manifests name no keys or tenants"},
 	// A replica of 0.9.0 rejects the command, and so would differ from the others.

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -23,6 +24,7 @@ func Required(c *pontoonpb.PlacementCall) (features []string) {
 	}
 	for _, set := range settings {
 		need(FeatureStrictRules, rule.StatesFallback(set.GetName(), set.GetValue()))
+		need(FeatureRetention, set.GetName() == setting.Retention && len(set.GetValue()) > 0)
 	}
 	need(FeatureRetiredNames, forgetsTenant(c.GetAuth()))
 	return features

@@ -200,6 +200,8 @@ func (s *Service) knownAs(current bool) *overview.State {
 	out := &overview.State{Cluster: &c}
 	nodes, jobs := k.Nodes(), k.Jobs()
 	out.Settings, c.Settings = k.Settings(), s.settings(k)
+	out.Floor = k.Floor()
+	out.Retention = s.cfg.Retention
 	out.Unfinished = len(k.Unfinished()) > 0
 	slices.SortStableFunc(nodes, func(a, b catalog.Node) int { return strings.Compare(a.Name, b.Name) })
 	if leads {

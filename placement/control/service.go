@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/internal/steplog"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -52,6 +53,8 @@ type Config struct {
 	Executor Executor
 	// Balance has the values of settings that the operator has not set.
 	Balance balancer.Settings
+	// Retention is that of this node's flags.
+	Retention setting.RetentionPolicy
 }
 
 // Service plans for the cluster while its replica leads.

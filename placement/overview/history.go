@@ -40,12 +40,13 @@ type begun struct {
 
 // past is the state at the last update.
 type past struct {
-	nodes  map[ids.NodeID]pastNode
-	jobs   map[uint64]string
-	paused []string
-	rules  map[string]string // summaries by quoted prefix
-	fields *setting.Rebalancing
-	policy balancer.LeaderPolicy
+	nodes     map[ids.NodeID]pastNode
+	jobs      map[uint64]string
+	paused    []string
+	rules     map[string]string // summaries by quoted prefix
+	policy    balancer.LeaderPolicy
+	retention string // see retentionNews
+	fields    *setting.Rebalancing
 }
 
 type pastNode struct {
@@ -264,6 +265,10 @@ func (h *History) complete(now time.Duration, all []*pontoonpb.Problem) {
 func (h *History) compare(s *State, record func(kind string, node uint64, ended bool, text string)) {
 	now := past{
 		nodes: map[ids.NodeID]pastNode{}, jobs: map[uint64]string{}, policy: s.Cluster.Settings.LeaderPolicy,
+		retention: s.retentionNews(),
+	}
+	if h.last.nodes != nil && h.last.retention != now.retention {
+		record(EventSetting, 0, false, now.retention)
 	}
 	if h.last.nodes != nil && h.last.policy != now.policy {
 		record(EventLeaders, 0, false, s.leadersNews())

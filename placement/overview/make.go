@@ -29,6 +29,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	out.FatalPairs, out.NodePairs = uint32(fatal), uint32(pairs)
 	if s.Leader != 0 { // without a placement leader, the settings may be unknown
 		out.Advice = append(Advice(s.Cluster), zoneAdvice(s.Cluster)...)
+		out.Compaction = s.compaction()
 		out.FaultTolerance.Rules = toleranceByRule(s.Cluster)
 		factor, _ := s.targets()
 		out.ReplicationFactor = uint32(factor)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -48,6 +49,9 @@ type State struct {
 	FullQuotas []string
 	// Broken has the broken links of each node to the others.
 	Broken map[ids.NodeID][]*pontoonpb.LinkReport
+	// Floor is the revision of the last compaction. Retention is that of the flags, which Settings may override.
+	Floor     ids.Revision
+	Retention setting.RetentionPolicy
 	// Unfinished says that an upgrade is not finished, see catalog.Unfinished.
 	Unfinished bool
 

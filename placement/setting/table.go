@@ -27,6 +27,7 @@ const (
 	Staging           = "staging"
 	Links             = "links"
 	KubernetesMembers = "kubernetes-members"
+	Retention         = "history-retention"
 
 	SchedulePrefix = "backup/schedule/"
 	// StoppedSchedulePrefix differs from SchedulePrefix, so that earlier releases do not run the schedule.
@@ -93,7 +94,8 @@ var Records = []*Record{
 	{rule.SettingPrefix, "the placement rule of a prefix", Operator, Operator, InAllCopies, checkRule, decodesAs[rule.Rule]},
 	{rule.BatchSetting, "nothing: a put changes several rules atomically", Operator, Operator, NotSaved, nil, checkBatch},
 
-	// These can block writers, or send data away.
+	// These can destroy history, block writers, or send data away.
+	{Retention, "how much history automatic compaction keeps", Viewer, Root, InAllCopies, checkRetention, decodesAs[RetentionPolicy]},
 	{"quota/prefix/", "the limits of a prefix", Operator, Root, InAllCopies, checkQuota, decodesAs[quota.Limits]},
 	{"quota/user/", "the limits of a user", Operator, Root, InAllCopies, checkQuota, decodesAs[quota.Limits]},
 	{SchedulePrefix, "the backup schedule of a location; a restore stops it", Root, Root, InAllCopies, checkSchedule, nil},

@@ -3300,7 +3300,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x06leases\x18\x02 \x01(\x03R\x06leases\x12\x1e\n" +
 	"\n" +
 	"namespaces\x18\x03 \x01(\x03R\n" +
-	"namespaces2\xab\x12\n" +
+	"namespaces2\xfe\x12\n" +
 	"\x05Admin\x12H\n" +
 	"\tRangeList\x12\x1b.pontoonpb.RangeListRequest\x1a\x1c.pontoonpb.RangeListResponse\"\x00\x12H\n" +
 	"\tRangeShow\x12\x1b.pontoonpb.RangeShowRequest\x1a\x1c.pontoonpb.RangeShowResponse\"\x00\x12L\n" +
@@ -3322,7 +3322,8 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"BalanceSet\x12\x1c.pontoonpb.BalanceSetRequest\x1a\x1d.pontoonpb.BalanceSetResponse\"\x00\x12B\n" +
 	"\aRuleSet\x12\x19.pontoonpb.RuleSetRequest\x1a\x1a.pontoonpb.RuleSetResponse\"\x00\x12E\n" +
-	"\bQuotaSet\x12\x1a.pontoonpb.QuotaSetRequest\x1a\x1b.pontoonpb.QuotaSetResponse\"\x00\x12W\n" +
+	"\bQuotaSet\x12\x1a.pontoonpb.QuotaSetRequest\x1a\x1b.pontoonpb.QuotaSetResponse\"\x00\x12Q\n" +
+	"\fRetentionSet\x12\x1e.pontoonpb.RetentionSetRequest\x1a\x1f.pontoonpb.RetentionSetResponse\"\x00\x12W\n" +
 	"\x0eBackupSchedule\x12 .pontoonpb.BackupScheduleRequest\x1a!.pontoonpb.BackupScheduleResponse\"\x00\x12G\n" +
 	"\vBackupStart\x12\x1d.pontoonpb.BackupStartRequest\x1a\x17.pontoonpb.BackupHandle\"\x00\x12J\n" +
 	"\fBackupStatus\x12\x17.pontoonpb.BackupHandle\x1a\x1f.pontoonpb.BackupStatusResponse\"\x00\x12K\n" +
@@ -3416,25 +3417,27 @@ var file_admin_proto_goTypes = []any{
 	(*BalanceSetRequest)(nil),       // 56: pontoonpb.BalanceSetRequest
 	(*RuleSetRequest)(nil),          // 57: pontoonpb.RuleSetRequest
 	(*QuotaSetRequest)(nil),         // 58: pontoonpb.QuotaSetRequest
-	(*BackupScheduleRequest)(nil),   // 59: pontoonpb.BackupScheduleRequest
-	(*BackupStartRequest)(nil),      // 60: pontoonpb.BackupStartRequest
-	(*BackupHandle)(nil),            // 61: pontoonpb.BackupHandle
-	(*AdoptionReleaseRequest)(nil),  // 62: pontoonpb.AdoptionReleaseRequest
-	(*FinishUpgrade)(nil),           // 63: pontoonpb.FinishUpgrade
-	(*OverviewRequest)(nil),         // 64: pontoonpb.OverviewRequest
-	(*RangesRequest)(nil),           // 65: pontoonpb.RangesRequest
-	(*KeysRequest)(nil),             // 66: pontoonpb.KeysRequest
-	(*PlanReply)(nil),               // 67: pontoonpb.PlanReply
-	(*NodeVerdict)(nil),             // 68: pontoonpb.NodeVerdict
-	(*BalanceSetResponse)(nil),      // 69: pontoonpb.BalanceSetResponse
-	(*RuleSetResponse)(nil),         // 70: pontoonpb.RuleSetResponse
-	(*QuotaSetResponse)(nil),        // 71: pontoonpb.QuotaSetResponse
-	(*BackupScheduleResponse)(nil),  // 72: pontoonpb.BackupScheduleResponse
-	(*BackupStatusResponse)(nil),    // 73: pontoonpb.BackupStatusResponse
-	(*OverviewResponse)(nil),        // 74: pontoonpb.OverviewResponse
-	(*RangesResponse)(nil),          // 75: pontoonpb.RangesResponse
-	(*KeysResponse)(nil),            // 76: pontoonpb.KeysResponse
-	(*HeatResponse)(nil),            // 77: pontoonpb.HeatResponse
+	(*RetentionSetRequest)(nil),     // 59: pontoonpb.RetentionSetRequest
+	(*BackupScheduleRequest)(nil),   // 60: pontoonpb.BackupScheduleRequest
+	(*BackupStartRequest)(nil),      // 61: pontoonpb.BackupStartRequest
+	(*BackupHandle)(nil),            // 62: pontoonpb.BackupHandle
+	(*AdoptionReleaseRequest)(nil),  // 63: pontoonpb.AdoptionReleaseRequest
+	(*FinishUpgrade)(nil),           // 64: pontoonpb.FinishUpgrade
+	(*OverviewRequest)(nil),         // 65: pontoonpb.OverviewRequest
+	(*RangesRequest)(nil),           // 66: pontoonpb.RangesRequest
+	(*KeysRequest)(nil),             // 67: pontoonpb.KeysRequest
+	(*PlanReply)(nil),               // 68: pontoonpb.PlanReply
+	(*NodeVerdict)(nil),             // 69: pontoonpb.NodeVerdict
+	(*BalanceSetResponse)(nil),      // 70: pontoonpb.BalanceSetResponse
+	(*RuleSetResponse)(nil),         // 71: pontoonpb.RuleSetResponse
+	(*QuotaSetResponse)(nil),        // 72: pontoonpb.QuotaSetResponse
+	(*RetentionSetResponse)(nil),    // 73: pontoonpb.RetentionSetResponse
+	(*BackupScheduleResponse)(nil),  // 74: pontoonpb.BackupScheduleResponse
+	(*BackupStatusResponse)(nil),    // 75: pontoonpb.BackupStatusResponse
+	(*OverviewResponse)(nil),        // 76: pontoonpb.OverviewResponse
+	(*RangesResponse)(nil),          // 77: pontoonpb.RangesResponse
+	(*KeysResponse)(nil),            // 78: pontoonpb.KeysResponse
+	(*HeatResponse)(nil),            // 79: pontoonpb.HeatResponse
 }
 var file_admin_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.MemoryResponse.nodes:type_name -> pontoonpb.NodeMemory
@@ -3499,58 +3502,60 @@ var file_admin_proto_depIdxs = []int32{
 	56, // 59: pontoonpb.Admin.BalanceSet:input_type -> pontoonpb.BalanceSetRequest
 	57, // 60: pontoonpb.Admin.RuleSet:input_type -> pontoonpb.RuleSetRequest
 	58, // 61: pontoonpb.Admin.QuotaSet:input_type -> pontoonpb.QuotaSetRequest
-	59, // 62: pontoonpb.Admin.BackupSchedule:input_type -> pontoonpb.BackupScheduleRequest
-	60, // 63: pontoonpb.Admin.BackupStart:input_type -> pontoonpb.BackupStartRequest
-	61, // 64: pontoonpb.Admin.BackupStatus:input_type -> pontoonpb.BackupHandle
-	62, // 65: pontoonpb.Admin.AdoptionRelease:input_type -> pontoonpb.AdoptionReleaseRequest
-	63, // 66: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
-	8,  // 67: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
-	1,  // 68: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
-	64, // 69: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
-	65, // 70: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
-	66, // 71: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
-	34, // 72: pontoonpb.Admin.RevisionAt:input_type -> pontoonpb.RevisionAtRequest
-	41, // 73: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
-	42, // 74: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
-	42, // 75: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
-	42, // 76: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
-	43, // 77: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
-	44, // 78: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
-	22, // 79: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
-	24, // 80: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
-	14, // 81: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
-	14, // 82: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
-	14, // 83: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
-	14, // 84: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
-	16, // 85: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
-	37, // 86: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
-	67, // 87: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
-	68, // 88: pontoonpb.Admin.NodeState:output_type -> pontoonpb.NodeVerdict
-	18, // 89: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
-	20, // 90: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
-	18, // 91: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
-	69, // 92: pontoonpb.Admin.BalanceSet:output_type -> pontoonpb.BalanceSetResponse
-	70, // 93: pontoonpb.Admin.RuleSet:output_type -> pontoonpb.RuleSetResponse
-	71, // 94: pontoonpb.Admin.QuotaSet:output_type -> pontoonpb.QuotaSetResponse
-	72, // 95: pontoonpb.Admin.BackupSchedule:output_type -> pontoonpb.BackupScheduleResponse
-	61, // 96: pontoonpb.Admin.BackupStart:output_type -> pontoonpb.BackupHandle
-	73, // 97: pontoonpb.Admin.BackupStatus:output_type -> pontoonpb.BackupStatusResponse
-	18, // 98: pontoonpb.Admin.AdoptionRelease:output_type -> pontoonpb.Recorded
-	18, // 99: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
-	9,  // 100: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
-	2,  // 101: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
-	74, // 102: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
-	75, // 103: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
-	76, // 104: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
-	35, // 105: pontoonpb.Admin.RevisionAt:output_type -> pontoonpb.RevisionAtResponse
-	77, // 106: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
-	46, // 107: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
-	47, // 108: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
-	48, // 109: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
-	49, // 110: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
-	50, // 111: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
-	79, // [79:112] is the sub-list for method output_type
-	46, // [46:79] is the sub-list for method input_type
+	59, // 62: pontoonpb.Admin.RetentionSet:input_type -> pontoonpb.RetentionSetRequest
+	60, // 63: pontoonpb.Admin.BackupSchedule:input_type -> pontoonpb.BackupScheduleRequest
+	61, // 64: pontoonpb.Admin.BackupStart:input_type -> pontoonpb.BackupStartRequest
+	62, // 65: pontoonpb.Admin.BackupStatus:input_type -> pontoonpb.BackupHandle
+	63, // 66: pontoonpb.Admin.AdoptionRelease:input_type -> pontoonpb.AdoptionReleaseRequest
+	64, // 67: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
+	8,  // 68: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
+	1,  // 69: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
+	65, // 70: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
+	66, // 71: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
+	67, // 72: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
+	34, // 73: pontoonpb.Admin.RevisionAt:input_type -> pontoonpb.RevisionAtRequest
+	41, // 74: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
+	42, // 75: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
+	42, // 76: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
+	42, // 77: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
+	43, // 78: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
+	44, // 79: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
+	22, // 80: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
+	24, // 81: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
+	14, // 82: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
+	14, // 83: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
+	14, // 84: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
+	14, // 85: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
+	16, // 86: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
+	37, // 87: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
+	68, // 88: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
+	69, // 89: pontoonpb.Admin.NodeState:output_type -> pontoonpb.NodeVerdict
+	18, // 90: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
+	20, // 91: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
+	18, // 92: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
+	70, // 93: pontoonpb.Admin.BalanceSet:output_type -> pontoonpb.BalanceSetResponse
+	71, // 94: pontoonpb.Admin.RuleSet:output_type -> pontoonpb.RuleSetResponse
+	72, // 95: pontoonpb.Admin.QuotaSet:output_type -> pontoonpb.QuotaSetResponse
+	73, // 96: pontoonpb.Admin.RetentionSet:output_type -> pontoonpb.RetentionSetResponse
+	74, // 97: pontoonpb.Admin.BackupSchedule:output_type -> pontoonpb.BackupScheduleResponse
+	62, // 98: pontoonpb.Admin.BackupStart:output_type -> pontoonpb.BackupHandle
+	75, // 99: pontoonpb.Admin.BackupStatus:output_type -> pontoonpb.BackupStatusResponse
+	18, // 100: pontoonpb.Admin.AdoptionRelease:output_type -> pontoonpb.Recorded
+	18, // 101: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
+	9,  // 102: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
+	2,  // 103: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
+	76, // 104: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
+	77, // 105: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
+	78, // 106: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
+	35, // 107: pontoonpb.Admin.RevisionAt:output_type -> pontoonpb.RevisionAtResponse
+	79, // 108: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
+	46, // 109: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
+	47, // 110: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
+	48, // 111: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
+	49, // 112: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
+	50, // 113: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
+	80, // [80:114] is the sub-list for method output_type
+	46, // [46:80] is the sub-list for method input_type
 	46, // [46:46] is the sub-list for extension type_name
 	46, // [46:46] is the sub-list for extension extendee
 	0,  // [0:46] is the sub-list for field type_name

@@ -37,6 +37,7 @@ const (
 	Admin_BalanceSet_FullMethodName      = "/pontoonpb.Admin/BalanceSet"
 	Admin_RuleSet_FullMethodName         = "/pontoonpb.Admin/RuleSet"
 	Admin_QuotaSet_FullMethodName        = "/pontoonpb.Admin/QuotaSet"
+	Admin_RetentionSet_FullMethodName    = "/pontoonpb.Admin/RetentionSet"
 	Admin_BackupSchedule_FullMethodName  = "/pontoonpb.Admin/BackupSchedule"
 	Admin_BackupStart_FullMethodName     = "/pontoonpb.Admin/BackupStart"
 	Admin_BackupStatus_FullMethodName    = "/pontoonpb.Admin/BackupStatus"
@@ -98,6 +99,8 @@ type AdminClient interface {
 	RuleSet(ctx context.Context, in *RuleSetRequest, opts ...grpc.CallOption) (*RuleSetResponse, error)
 	// QuotaSet changes some limits of a prefix, a user or a tenant, or removes them all.
 	QuotaSet(ctx context.Context, in *QuotaSetRequest, opts ...grpc.CallOption) (*QuotaSetResponse, error)
+	// RetentionSet sets how much history automatic compaction keeps. Once it returns, no compaction by an earlier value commits.
+	RetentionSet(ctx context.Context, in *RetentionSetRequest, opts ...grpc.CallOption) (*RetentionSetResponse, error)
 	// BackupSchedule creates a backup schedule, changes some of its fields, or removes it.
 	BackupSchedule(ctx context.Context, in *BackupScheduleRequest, opts ...grpc.CallOption) (*BackupScheduleResponse, error)
 	// BackupStart queues a backup.
@@ -305,6 +308,16 @@ func (c *adminClient) QuotaSet(ctx context.Context, in *QuotaSetRequest, opts ..
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(QuotaSetResponse)
 	err := c.cc.Invoke(ctx, Admin_QuotaSet_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) RetentionSet(ctx context.Context, in *RetentionSetRequest, opts ...grpc.CallOption) (*RetentionSetResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RetentionSetResponse)
+	err := c.cc.Invoke(ctx, Admin_RetentionSet_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -523,6 +536,8 @@ type AdminServer interface {
 	RuleSet(context.Context, *RuleSetRequest) (*RuleSetResponse, error)
 	// QuotaSet changes some limits of a prefix, a user or a tenant, or removes them all.
 	QuotaSet(context.Context, *QuotaSetRequest) (*QuotaSetResponse, error)
+	// RetentionSet sets how much history automatic compaction keeps. Once it returns, no compaction by an earlier value commits.
+	RetentionSet(context.Context, *RetentionSetRequest) (*RetentionSetResponse, error)
 	// BackupSchedule creates a backup schedule, changes some of its fields, or removes it.
 	BackupSchedule(context.Context, *BackupScheduleRequest) (*BackupScheduleResponse, error)
 	// BackupStart queues a backup.
@@ -614,6 +629,9 @@ func (UnimplementedAdminServer) RuleSet(context.Context, *RuleSetRequest) (*Rule
 }
 func (UnimplementedAdminServer) QuotaSet(context.Context, *QuotaSetRequest) (*QuotaSetResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method QuotaSet not implemented")
+}
+func (UnimplementedAdminServer) RetentionSet(context.Context, *RetentionSetRequest) (*RetentionSetResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RetentionSet not implemented")
 }
 func (UnimplementedAdminServer) BackupSchedule(context.Context, *BackupScheduleRequest) (*BackupScheduleResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method BackupSchedule not implemented")
@@ -964,6 +982,24 @@ func _Admin_QuotaSet_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).QuotaSet(ctx, req.(*QuotaSetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_RetentionSet_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RetentionSetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RetentionSet(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RetentionSet_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RetentionSet(ctx, req.(*RetentionSetRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1340,6 +1376,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "QuotaSet",
 			Handler:    _Admin_QuotaSet_Handler,
+		},
+		{
+			MethodName: "RetentionSet",
+			Handler:    _Admin_RetentionSet_Handler,
 		},
 		{
 			MethodName: "BackupSchedule",

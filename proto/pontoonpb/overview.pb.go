@@ -72,7 +72,7 @@ func (x RangesRequest_Order) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RangesRequest_Order.Descriptor instead.
 func (RangesRequest_Order) EnumDescriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{12, 0}
+	return file_overview_proto_rawDescGZIP(), []int{13, 0}
 }
 
 type OverviewRequest struct {
@@ -136,22 +136,23 @@ type OverviewResponse struct {
 	Errors        []string               `protobuf:"bytes,19,rep,name=errors,proto3" json:"errors,omitempty"` // what is missing here, and why
 	Live          uint32                 `protobuf:"varint,20,opt,name=live,proto3" json:"live,omitempty"`    // nodes
 	// The same in words, for everything that shows it.
-	Verdict           string          `protobuf:"bytes,21,opt,name=verdict,proto3" json:"verdict,omitempty"`   // "All is well.", or how many problems there are
-	Survives          string          `protobuf:"bytes,22,opt,name=survives,proto3" json:"survives,omitempty"` // what may_fail means
-	Fills             string          `protobuf:"bytes,23,opt,name=fills,proto3" json:"fills,omitempty"`       // how full the disks are, and when the first one is full
-	Speed             string          `protobuf:"bytes,24,opt,name=speed,proto3" json:"speed,omitempty"`       // rates
-	Leaders           *LeaderState    `protobuf:"bytes,25,opt,name=leaders,proto3" json:"leaders,omitempty"`
-	Advice            []*Problem      `protobuf:"bytes,30,rep,name=advice,proto3" json:"advice,omitempty"`                                                 // about the configuration; a cluster with advice is still healthy
-	ReplicationFactor uint32          `protobuf:"varint,31,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"` // of ranges; 0: unknown
-	History           []*RateSample   `protobuf:"bytes,32,rep,name=history,proto3" json:"history,omitempty"`                                               // of the last 10 minutes, oldest first; a new placement leader starts over
-	Backups           *BackupOverview `protobuf:"bytes,33,opt,name=backups,proto3" json:"backups,omitempty"`                                               // absent: unknown
-	Warnings          []*Problem      `protobuf:"bytes,34,rep,name=warnings,proto3" json:"warnings,omitempty"`                                             // need attention before they become problems; the cluster is still healthy
-	KeysHidden        bool            `protobuf:"varint,90,opt,name=keys_hidden,json=keysHidden,proto3" json:"keys_hidden,omitempty"`                      // the client has the viewer role, but neither the operator role nor root
-	Operator          bool            `protobuf:"varint,91,opt,name=operator,proto3" json:"operator,omitempty"`                                            // the client has the operator role, but not root
-	FatalPairs        uint32          `protobuf:"varint,40,opt,name=fatal_pairs,json=fatalPairs,proto3" json:"fatal_pairs,omitempty"`                      // pairs of nodes whose joint loss would cost some range its quorum
-	NodePairs         uint32          `protobuf:"varint,41,opt,name=node_pairs,json=nodePairs,proto3" json:"node_pairs,omitempty"`                         // all pairs of nodes; 0: unknown, or a single node
-	FaultTolerance    *FaultTolerance `protobuf:"bytes,50,opt,name=fault_tolerance,json=faultTolerance,proto3" json:"fault_tolerance,omitempty"`           // may_fail with failure domains; survives is its text
-	Rebalancing       *Rebalancing    `protobuf:"bytes,51,opt,name=rebalancing,proto3" json:"rebalancing,omitempty"`                                       // absent: the cluster is at rest
+	Verdict           string              `protobuf:"bytes,21,opt,name=verdict,proto3" json:"verdict,omitempty"`   // "All is well.", or how many problems there are
+	Survives          string              `protobuf:"bytes,22,opt,name=survives,proto3" json:"survives,omitempty"` // what may_fail means
+	Fills             string              `protobuf:"bytes,23,opt,name=fills,proto3" json:"fills,omitempty"`       // how full the disks are, and when the first one is full
+	Speed             string              `protobuf:"bytes,24,opt,name=speed,proto3" json:"speed,omitempty"`       // rates
+	Leaders           *LeaderState        `protobuf:"bytes,25,opt,name=leaders,proto3" json:"leaders,omitempty"`
+	Advice            []*Problem          `protobuf:"bytes,30,rep,name=advice,proto3" json:"advice,omitempty"`                                                 // about the configuration; a cluster with advice is still healthy
+	ReplicationFactor uint32              `protobuf:"varint,31,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"` // of ranges; 0: unknown
+	History           []*RateSample       `protobuf:"bytes,32,rep,name=history,proto3" json:"history,omitempty"`                                               // of the last 10 minutes, oldest first; a new placement leader starts over
+	Backups           *BackupOverview     `protobuf:"bytes,33,opt,name=backups,proto3" json:"backups,omitempty"`                                               // absent: unknown
+	Compaction        *CompactionOverview `protobuf:"bytes,52,opt,name=compaction,proto3" json:"compaction,omitempty"`                                         // absent: unknown
+	Warnings          []*Problem          `protobuf:"bytes,34,rep,name=warnings,proto3" json:"warnings,omitempty"`                                             // need attention before they become problems; the cluster is still healthy
+	KeysHidden        bool                `protobuf:"varint,90,opt,name=keys_hidden,json=keysHidden,proto3" json:"keys_hidden,omitempty"`                      // the client has the viewer role, but neither the operator role nor root
+	Operator          bool                `protobuf:"varint,91,opt,name=operator,proto3" json:"operator,omitempty"`                                            // the client has the operator role, but not root
+	FatalPairs        uint32              `protobuf:"varint,40,opt,name=fatal_pairs,json=fatalPairs,proto3" json:"fatal_pairs,omitempty"`                      // pairs of nodes whose joint loss would cost some range its quorum
+	NodePairs         uint32              `protobuf:"varint,41,opt,name=node_pairs,json=nodePairs,proto3" json:"node_pairs,omitempty"`                         // all pairs of nodes; 0: unknown, or a single node
+	FaultTolerance    *FaultTolerance     `protobuf:"bytes,50,opt,name=fault_tolerance,json=faultTolerance,proto3" json:"fault_tolerance,omitempty"`           // may_fail with failure domains; survives is its text
+	Rebalancing       *Rebalancing        `protobuf:"bytes,51,opt,name=rebalancing,proto3" json:"rebalancing,omitempty"`                                       // absent: the cluster is at rest
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -389,6 +390,13 @@ func (x *OverviewResponse) GetBackups() *BackupOverview {
 	return nil
 }
 
+func (x *OverviewResponse) GetCompaction() *CompactionOverview {
+	if x != nil {
+		return x.Compaction
+	}
+	return nil
+}
+
 func (x *OverviewResponse) GetWarnings() []*Problem {
 	if x != nil {
 		return x.Warnings
@@ -492,10 +500,12 @@ func (x *RateSample) GetRates() *Rates {
 }
 
 type BackupOverview struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Locations     []*BackupLocation      `protobuf:"bytes,1,rep,name=locations,proto3" json:"locations,omitempty"` // empty: no backups are scheduled, and none has succeeded
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Locations          []*BackupLocation      `protobuf:"bytes,1,rep,name=locations,proto3" json:"locations,omitempty"`                                                  // empty: no backups are scheduled, and none has succeeded
+	LastSnapshotUnixMs int64                  `protobuf:"varint,2,opt,name=last_snapshot_unix_ms,json=lastSnapshotUnixMs,proto3" json:"last_snapshot_unix_ms,omitempty"` // when a snapshot of the whole cluster was last sent to a client; 0: never
+	Text               string                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`                                                            // the last backup and snapshot, in words
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *BackupOverview) Reset() {
@@ -535,6 +545,113 @@ func (x *BackupOverview) GetLocations() []*BackupLocation {
 	return nil
 }
 
+func (x *BackupOverview) GetLastSnapshotUnixMs() int64 {
+	if x != nil {
+		return x.LastSnapshotUnixMs
+	}
+	return 0
+}
+
+func (x *BackupOverview) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+// CompactionOverview describes the history of the keys, and how much of it automatic compaction keeps.
+type CompactionOverview struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	PeriodMs        int64                  `protobuf:"varint,1,opt,name=period_ms,json=periodMs,proto3" json:"period_ms,omitempty"` // if this and revisions are 0, automatic compaction is off
+	Revisions       int64                  `protobuf:"varint,2,opt,name=revisions,proto3" json:"revisions,omitempty"`
+	FromFlags       bool                   `protobuf:"varint,3,opt,name=from_flags,json=fromFlags,proto3" json:"from_flags,omitempty"`                   // the retention is not set, so the flags of the sequencer's node apply
+	CompactRevision int64                  `protobuf:"varint,4,opt,name=compact_revision,json=compactRevision,proto3" json:"compact_revision,omitempty"` // 0: nothing was compacted
+	HistoryBytes    uint64                 `protobuf:"varint,5,opt,name=history_bytes,json=historyBytes,proto3" json:"history_bytes,omitempty"`          // what a compaction at the current revision could remove
+	TotalBytes      uint64                 `protobuf:"varint,6,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`                // all versions of all keys, before compression; 0: none, or unknown
+	Text            string                 `protobuf:"bytes,7,opt,name=text,proto3" json:"text,omitempty"`                                               // all of this in words
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *CompactionOverview) Reset() {
+	*x = CompactionOverview{}
+	mi := &file_overview_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CompactionOverview) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CompactionOverview) ProtoMessage() {}
+
+func (x *CompactionOverview) ProtoReflect() protoreflect.Message {
+	mi := &file_overview_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CompactionOverview.ProtoReflect.Descriptor instead.
+func (*CompactionOverview) Descriptor() ([]byte, []int) {
+	return file_overview_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *CompactionOverview) GetPeriodMs() int64 {
+	if x != nil {
+		return x.PeriodMs
+	}
+	return 0
+}
+
+func (x *CompactionOverview) GetRevisions() int64 {
+	if x != nil {
+		return x.Revisions
+	}
+	return 0
+}
+
+func (x *CompactionOverview) GetFromFlags() bool {
+	if x != nil {
+		return x.FromFlags
+	}
+	return false
+}
+
+func (x *CompactionOverview) GetCompactRevision() int64 {
+	if x != nil {
+		return x.CompactRevision
+	}
+	return 0
+}
+
+func (x *CompactionOverview) GetHistoryBytes() uint64 {
+	if x != nil {
+		return x.HistoryBytes
+	}
+	return 0
+}
+
+func (x *CompactionOverview) GetTotalBytes() uint64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+func (x *CompactionOverview) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
 // BackupLocation is the state of the backups to one location.
 type BackupLocation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -552,7 +669,7 @@ type BackupLocation struct {
 
 func (x *BackupLocation) Reset() {
 	*x = BackupLocation{}
-	mi := &file_overview_proto_msgTypes[4]
+	mi := &file_overview_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +681,7 @@ func (x *BackupLocation) String() string {
 func (*BackupLocation) ProtoMessage() {}
 
 func (x *BackupLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[4]
+	mi := &file_overview_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,7 +694,7 @@ func (x *BackupLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupLocation.ProtoReflect.Descriptor instead.
 func (*BackupLocation) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{4}
+	return file_overview_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BackupLocation) GetLocation() string {
@@ -649,7 +766,7 @@ type LeaderState struct {
 
 func (x *LeaderState) Reset() {
 	*x = LeaderState{}
-	mi := &file_overview_proto_msgTypes[5]
+	mi := &file_overview_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -661,7 +778,7 @@ func (x *LeaderState) String() string {
 func (*LeaderState) ProtoMessage() {}
 
 func (x *LeaderState) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[5]
+	mi := &file_overview_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -674,7 +791,7 @@ func (x *LeaderState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderState.ProtoReflect.Descriptor instead.
 func (*LeaderState) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{5}
+	return file_overview_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LeaderState) GetSpread() bool {
@@ -725,7 +842,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_overview_proto_msgTypes[6]
+	mi := &file_overview_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -737,7 +854,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[6]
+	mi := &file_overview_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -750,7 +867,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{6}
+	return file_overview_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Problem) GetText() string {
@@ -836,7 +953,7 @@ type Coming struct {
 
 func (x *Coming) Reset() {
 	*x = Coming{}
-	mi := &file_overview_proto_msgTypes[7]
+	mi := &file_overview_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -848,7 +965,7 @@ func (x *Coming) String() string {
 func (*Coming) ProtoMessage() {}
 
 func (x *Coming) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[7]
+	mi := &file_overview_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -861,7 +978,7 @@ func (x *Coming) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Coming.ProtoReflect.Descriptor instead.
 func (*Coming) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{7}
+	return file_overview_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Coming) GetText() string {
@@ -904,7 +1021,7 @@ type Paused struct {
 
 func (x *Paused) Reset() {
 	*x = Paused{}
-	mi := &file_overview_proto_msgTypes[8]
+	mi := &file_overview_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -916,7 +1033,7 @@ func (x *Paused) String() string {
 func (*Paused) ProtoMessage() {}
 
 func (x *Paused) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[8]
+	mi := &file_overview_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -929,7 +1046,7 @@ func (x *Paused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Paused.ProtoReflect.Descriptor instead.
 func (*Paused) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{8}
+	return file_overview_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Paused) GetScheduler() string {
@@ -975,7 +1092,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_overview_proto_msgTypes[9]
+	mi := &file_overview_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -987,7 +1104,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[9]
+	mi := &file_overview_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1000,7 +1117,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{9}
+	return file_overview_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Event) GetTimeUnixMs() int64 {
@@ -1056,7 +1173,7 @@ type EventLog struct {
 
 func (x *EventLog) Reset() {
 	*x = EventLog{}
-	mi := &file_overview_proto_msgTypes[10]
+	mi := &file_overview_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1068,7 +1185,7 @@ func (x *EventLog) String() string {
 func (*EventLog) ProtoMessage() {}
 
 func (x *EventLog) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[10]
+	mi := &file_overview_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1081,7 +1198,7 @@ func (x *EventLog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventLog.ProtoReflect.Descriptor instead.
 func (*EventLog) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{10}
+	return file_overview_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *EventLog) GetEvents() []*Event {
@@ -1119,7 +1236,7 @@ type NodeOverview struct {
 
 func (x *NodeOverview) Reset() {
 	*x = NodeOverview{}
-	mi := &file_overview_proto_msgTypes[11]
+	mi := &file_overview_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1131,7 +1248,7 @@ func (x *NodeOverview) String() string {
 func (*NodeOverview) ProtoMessage() {}
 
 func (x *NodeOverview) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[11]
+	mi := &file_overview_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1144,7 +1261,7 @@ func (x *NodeOverview) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeOverview.ProtoReflect.Descriptor instead.
 func (*NodeOverview) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{11}
+	return file_overview_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *NodeOverview) GetStanding() *NodeStanding {
@@ -1251,7 +1368,7 @@ type RangesRequest struct {
 
 func (x *RangesRequest) Reset() {
 	*x = RangesRequest{}
-	mi := &file_overview_proto_msgTypes[12]
+	mi := &file_overview_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1263,7 +1380,7 @@ func (x *RangesRequest) String() string {
 func (*RangesRequest) ProtoMessage() {}
 
 func (x *RangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[12]
+	mi := &file_overview_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1276,7 +1393,7 @@ func (x *RangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangesRequest.ProtoReflect.Descriptor instead.
 func (*RangesRequest) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{12}
+	return file_overview_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RangesRequest) GetSearch() string {
@@ -1319,7 +1436,7 @@ type RangesResponse struct {
 
 func (x *RangesResponse) Reset() {
 	*x = RangesResponse{}
-	mi := &file_overview_proto_msgTypes[13]
+	mi := &file_overview_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1448,7 @@ func (x *RangesResponse) String() string {
 func (*RangesResponse) ProtoMessage() {}
 
 func (x *RangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[13]
+	mi := &file_overview_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1461,7 @@ func (x *RangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangesResponse.ProtoReflect.Descriptor instead.
 func (*RangesResponse) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{13}
+	return file_overview_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RangesResponse) GetRanges() []*RangeRow {
@@ -1392,7 +1509,7 @@ type RangeRow struct {
 
 func (x *RangeRow) Reset() {
 	*x = RangeRow{}
-	mi := &file_overview_proto_msgTypes[14]
+	mi := &file_overview_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1404,7 +1521,7 @@ func (x *RangeRow) String() string {
 func (*RangeRow) ProtoMessage() {}
 
 func (x *RangeRow) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[14]
+	mi := &file_overview_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1417,7 +1534,7 @@ func (x *RangeRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeRow.ProtoReflect.Descriptor instead.
 func (*RangeRow) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{14}
+	return file_overview_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RangeRow) GetRange() *Descriptor {
@@ -1499,7 +1616,7 @@ type KeysRequest struct {
 
 func (x *KeysRequest) Reset() {
 	*x = KeysRequest{}
-	mi := &file_overview_proto_msgTypes[15]
+	mi := &file_overview_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1628,7 @@ func (x *KeysRequest) String() string {
 func (*KeysRequest) ProtoMessage() {}
 
 func (x *KeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[15]
+	mi := &file_overview_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1641,7 @@ func (x *KeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeysRequest.ProtoReflect.Descriptor instead.
 func (*KeysRequest) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{15}
+	return file_overview_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KeysRequest) GetPrefix() []byte {
@@ -1584,7 +1701,7 @@ type KeysResponse struct {
 
 func (x *KeysResponse) Reset() {
 	*x = KeysResponse{}
-	mi := &file_overview_proto_msgTypes[16]
+	mi := &file_overview_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1596,7 +1713,7 @@ func (x *KeysResponse) String() string {
 func (*KeysResponse) ProtoMessage() {}
 
 func (x *KeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[16]
+	mi := &file_overview_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1609,7 +1726,7 @@ func (x *KeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeysResponse.ProtoReflect.Descriptor instead.
 func (*KeysResponse) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{16}
+	return file_overview_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KeysResponse) GetChildren() []*KeyChild {
@@ -1674,7 +1791,7 @@ type KeyChild struct {
 
 func (x *KeyChild) Reset() {
 	*x = KeyChild{}
-	mi := &file_overview_proto_msgTypes[17]
+	mi := &file_overview_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1686,7 +1803,7 @@ func (x *KeyChild) String() string {
 func (*KeyChild) ProtoMessage() {}
 
 func (x *KeyChild) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[17]
+	mi := &file_overview_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1699,7 +1816,7 @@ func (x *KeyChild) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyChild.ProtoReflect.Descriptor instead.
 func (*KeyChild) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{17}
+	return file_overview_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KeyChild) GetKey() []byte {
@@ -1742,7 +1859,7 @@ var File_overview_proto protoreflect.FileDescriptor
 const file_overview_proto_rawDesc = "" +
 	"\n" +
 	"\x0eoverview.proto\x12\tpontoonpb\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"\x11\n" +
-	"\x0fOverviewRequest\"\xab\n" +
+	"\x0fOverviewRequest\"\xea\n" +
 	"\n" +
 	"\x10OverviewResponse\x12\x1d\n" +
 	"\n" +
@@ -1775,7 +1892,10 @@ const file_overview_proto_rawDesc = "" +
 	"\x06advice\x18\x1e \x03(\v2\x12.pontoonpb.ProblemR\x06advice\x12-\n" +
 	"\x12replication_factor\x18\x1f \x01(\rR\x11replicationFactor\x12/\n" +
 	"\ahistory\x18  \x03(\v2\x15.pontoonpb.RateSampleR\ahistory\x123\n" +
-	"\abackups\x18! \x01(\v2\x19.pontoonpb.BackupOverviewR\abackups\x12.\n" +
+	"\abackups\x18! \x01(\v2\x19.pontoonpb.BackupOverviewR\abackups\x12=\n" +
+	"\n" +
+	"compaction\x184 \x01(\v2\x1d.pontoonpb.CompactionOverviewR\n" +
+	"compaction\x12.\n" +
 	"\bwarnings\x18\" \x03(\v2\x12.pontoonpb.ProblemR\bwarnings\x12\x1f\n" +
 	"\vkeys_hidden\x18Z \x01(\bR\n" +
 	"keysHidden\x12\x1a\n" +
@@ -1789,9 +1909,21 @@ const file_overview_proto_rawDesc = "" +
 	"\n" +
 	"RateSample\x12\x15\n" +
 	"\x06age_ms\x18\x01 \x01(\x03R\x05ageMs\x12&\n" +
-	"\x05rates\x18\x02 \x01(\v2\x10.pontoonpb.RatesR\x05rates\"I\n" +
+	"\x05rates\x18\x02 \x01(\v2\x10.pontoonpb.RatesR\x05rates\"\x90\x01\n" +
 	"\x0eBackupOverview\x127\n" +
-	"\tlocations\x18\x01 \x03(\v2\x19.pontoonpb.BackupLocationR\tlocations\"\x80\x02\n" +
+	"\tlocations\x18\x01 \x03(\v2\x19.pontoonpb.BackupLocationR\tlocations\x121\n" +
+	"\x15last_snapshot_unix_ms\x18\x02 \x01(\x03R\x12lastSnapshotUnixMs\x12\x12\n" +
+	"\x04text\x18\x03 \x01(\tR\x04text\"\xf3\x01\n" +
+	"\x12CompactionOverview\x12\x1b\n" +
+	"\tperiod_ms\x18\x01 \x01(\x03R\bperiodMs\x12\x1c\n" +
+	"\trevisions\x18\x02 \x01(\x03R\trevisions\x12\x1d\n" +
+	"\n" +
+	"from_flags\x18\x03 \x01(\bR\tfromFlags\x12)\n" +
+	"\x10compact_revision\x18\x04 \x01(\x03R\x0fcompactRevision\x12#\n" +
+	"\rhistory_bytes\x18\x05 \x01(\x04R\fhistoryBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x06 \x01(\x04R\n" +
+	"totalBytes\x12\x12\n" +
+	"\x04text\x18\a \x01(\tR\x04text\"\x80\x02\n" +
 	"\x0eBackupLocation\x12\x1a\n" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12#\n" +
 	"\revery_seconds\x18\x02 \x01(\x03R\feverySeconds\x12 \n" +
@@ -1918,69 +2050,71 @@ func file_overview_proto_rawDescGZIP() []byte {
 }
 
 var file_overview_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_overview_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_overview_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_overview_proto_goTypes = []any{
-	(RangesRequest_Order)(0), // 0: pontoonpb.RangesRequest.Order
-	(*OverviewRequest)(nil),  // 1: pontoonpb.OverviewRequest
-	(*OverviewResponse)(nil), // 2: pontoonpb.OverviewResponse
-	(*RateSample)(nil),       // 3: pontoonpb.RateSample
-	(*BackupOverview)(nil),   // 4: pontoonpb.BackupOverview
-	(*BackupLocation)(nil),   // 5: pontoonpb.BackupLocation
-	(*LeaderState)(nil),      // 6: pontoonpb.LeaderState
-	(*Problem)(nil),          // 7: pontoonpb.Problem
-	(*Coming)(nil),           // 8: pontoonpb.Coming
-	(*Paused)(nil),           // 9: pontoonpb.Paused
-	(*Event)(nil),            // 10: pontoonpb.Event
-	(*EventLog)(nil),         // 11: pontoonpb.EventLog
-	(*NodeOverview)(nil),     // 12: pontoonpb.NodeOverview
-	(*RangesRequest)(nil),    // 13: pontoonpb.RangesRequest
-	(*RangesResponse)(nil),   // 14: pontoonpb.RangesResponse
-	(*RangeRow)(nil),         // 15: pontoonpb.RangeRow
-	(*KeysRequest)(nil),      // 16: pontoonpb.KeysRequest
-	(*KeysResponse)(nil),     // 17: pontoonpb.KeysResponse
-	(*KeyChild)(nil),         // 18: pontoonpb.KeyChild
-	(*Rates)(nil),            // 19: pontoonpb.Rates
-	(*PlanStep)(nil),         // 20: pontoonpb.PlanStep
-	(*JobRecord)(nil),        // 21: pontoonpb.JobRecord
-	(*FaultTolerance)(nil),   // 22: pontoonpb.FaultTolerance
-	(*Rebalancing)(nil),      // 23: pontoonpb.Rebalancing
-	(*NodeStanding)(nil),     // 24: pontoonpb.NodeStanding
-	(*LinkReport)(nil),       // 25: pontoonpb.LinkReport
-	(*NodeProblem)(nil),      // 26: pontoonpb.NodeProblem
-	(*Descriptor)(nil),       // 27: pontoonpb.Descriptor
+	(RangesRequest_Order)(0),   // 0: pontoonpb.RangesRequest.Order
+	(*OverviewRequest)(nil),    // 1: pontoonpb.OverviewRequest
+	(*OverviewResponse)(nil),   // 2: pontoonpb.OverviewResponse
+	(*RateSample)(nil),         // 3: pontoonpb.RateSample
+	(*BackupOverview)(nil),     // 4: pontoonpb.BackupOverview
+	(*CompactionOverview)(nil), // 5: pontoonpb.CompactionOverview
+	(*BackupLocation)(nil),     // 6: pontoonpb.BackupLocation
+	(*LeaderState)(nil),        // 7: pontoonpb.LeaderState
+	(*Problem)(nil),            // 8: pontoonpb.Problem
+	(*Coming)(nil),             // 9: pontoonpb.Coming
+	(*Paused)(nil),             // 10: pontoonpb.Paused
+	(*Event)(nil),              // 11: pontoonpb.Event
+	(*EventLog)(nil),           // 12: pontoonpb.EventLog
+	(*NodeOverview)(nil),       // 13: pontoonpb.NodeOverview
+	(*RangesRequest)(nil),      // 14: pontoonpb.RangesRequest
+	(*RangesResponse)(nil),     // 15: pontoonpb.RangesResponse
+	(*RangeRow)(nil),           // 16: pontoonpb.RangeRow
+	(*KeysRequest)(nil),        // 17: pontoonpb.KeysRequest
+	(*KeysResponse)(nil),       // 18: pontoonpb.KeysResponse
+	(*KeyChild)(nil),           // 19: pontoonpb.KeyChild
+	(*Rates)(nil),              // 20: pontoonpb.Rates
+	(*PlanStep)(nil),           // 21: pontoonpb.PlanStep
+	(*JobRecord)(nil),          // 22: pontoonpb.JobRecord
+	(*FaultTolerance)(nil),     // 23: pontoonpb.FaultTolerance
+	(*Rebalancing)(nil),        // 24: pontoonpb.Rebalancing
+	(*NodeStanding)(nil),       // 25: pontoonpb.NodeStanding
+	(*LinkReport)(nil),         // 26: pontoonpb.LinkReport
+	(*NodeProblem)(nil),        // 27: pontoonpb.NodeProblem
+	(*Descriptor)(nil),         // 28: pontoonpb.Descriptor
 }
 var file_overview_proto_depIdxs = []int32{
-	7,  // 0: pontoonpb.OverviewResponse.problems:type_name -> pontoonpb.Problem
-	8,  // 1: pontoonpb.OverviewResponse.next:type_name -> pontoonpb.Coming
-	12, // 2: pontoonpb.OverviewResponse.nodes:type_name -> pontoonpb.NodeOverview
-	19, // 3: pontoonpb.OverviewResponse.rates:type_name -> pontoonpb.Rates
-	9,  // 4: pontoonpb.OverviewResponse.paused:type_name -> pontoonpb.Paused
-	20, // 5: pontoonpb.OverviewResponse.under_way:type_name -> pontoonpb.PlanStep
-	21, // 6: pontoonpb.OverviewResponse.jobs:type_name -> pontoonpb.JobRecord
-	10, // 7: pontoonpb.OverviewResponse.events:type_name -> pontoonpb.Event
-	6,  // 8: pontoonpb.OverviewResponse.leaders:type_name -> pontoonpb.LeaderState
-	7,  // 9: pontoonpb.OverviewResponse.advice:type_name -> pontoonpb.Problem
+	8,  // 0: pontoonpb.OverviewResponse.problems:type_name -> pontoonpb.Problem
+	9,  // 1: pontoonpb.OverviewResponse.next:type_name -> pontoonpb.Coming
+	13, // 2: pontoonpb.OverviewResponse.nodes:type_name -> pontoonpb.NodeOverview
+	20, // 3: pontoonpb.OverviewResponse.rates:type_name -> pontoonpb.Rates
+	10, // 4: pontoonpb.OverviewResponse.paused:type_name -> pontoonpb.Paused
+	21, // 5: pontoonpb.OverviewResponse.under_way:type_name -> pontoonpb.PlanStep
+	22, // 6: pontoonpb.OverviewResponse.jobs:type_name -> pontoonpb.JobRecord
+	11, // 7: pontoonpb.OverviewResponse.events:type_name -> pontoonpb.Event
+	7,  // 8: pontoonpb.OverviewResponse.leaders:type_name -> pontoonpb.LeaderState
+	8,  // 9: pontoonpb.OverviewResponse.advice:type_name -> pontoonpb.Problem
 	3,  // 10: pontoonpb.OverviewResponse.history:type_name -> pontoonpb.RateSample
 	4,  // 11: pontoonpb.OverviewResponse.backups:type_name -> pontoonpb.BackupOverview
-	7,  // 12: pontoonpb.OverviewResponse.warnings:type_name -> pontoonpb.Problem
-	22, // 13: pontoonpb.OverviewResponse.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	23, // 14: pontoonpb.OverviewResponse.rebalancing:type_name -> pontoonpb.Rebalancing
-	19, // 15: pontoonpb.RateSample.rates:type_name -> pontoonpb.Rates
-	5,  // 16: pontoonpb.BackupOverview.locations:type_name -> pontoonpb.BackupLocation
-	10, // 17: pontoonpb.EventLog.events:type_name -> pontoonpb.Event
-	24, // 18: pontoonpb.NodeOverview.standing:type_name -> pontoonpb.NodeStanding
-	19, // 19: pontoonpb.NodeOverview.rates:type_name -> pontoonpb.Rates
-	25, // 20: pontoonpb.NodeOverview.broken_links:type_name -> pontoonpb.LinkReport
-	26, // 21: pontoonpb.NodeOverview.problems:type_name -> pontoonpb.NodeProblem
-	0,  // 22: pontoonpb.RangesRequest.order:type_name -> pontoonpb.RangesRequest.Order
-	15, // 23: pontoonpb.RangesResponse.ranges:type_name -> pontoonpb.RangeRow
-	27, // 24: pontoonpb.RangeRow.range:type_name -> pontoonpb.Descriptor
-	18, // 25: pontoonpb.KeysResponse.children:type_name -> pontoonpb.KeyChild
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	5,  // 12: pontoonpb.OverviewResponse.compaction:type_name -> pontoonpb.CompactionOverview
+	8,  // 13: pontoonpb.OverviewResponse.warnings:type_name -> pontoonpb.Problem
+	23, // 14: pontoonpb.OverviewResponse.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	24, // 15: pontoonpb.OverviewResponse.rebalancing:type_name -> pontoonpb.Rebalancing
+	20, // 16: pontoonpb.RateSample.rates:type_name -> pontoonpb.Rates
+	6,  // 17: pontoonpb.BackupOverview.locations:type_name -> pontoonpb.BackupLocation
+	11, // 18: pontoonpb.EventLog.events:type_name -> pontoonpb.Event
+	25, // 19: pontoonpb.NodeOverview.standing:type_name -> pontoonpb.NodeStanding
+	20, // 20: pontoonpb.NodeOverview.rates:type_name -> pontoonpb.Rates
+	26, // 21: pontoonpb.NodeOverview.broken_links:type_name -> pontoonpb.LinkReport
+	27, // 22: pontoonpb.NodeOverview.problems:type_name -> pontoonpb.NodeProblem
+	0,  // 23: pontoonpb.RangesRequest.order:type_name -> pontoonpb.RangesRequest.Order
+	16, // 24: pontoonpb.RangesResponse.ranges:type_name -> pontoonpb.RangeRow
+	28, // 25: pontoonpb.RangeRow.range:type_name -> pontoonpb.Descriptor
+	19, // 26: pontoonpb.KeysResponse.children:type_name -> pontoonpb.KeyChild
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_overview_proto_init() }
@@ -1996,7 +2130,7 @@ func file_overview_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_overview_proto_rawDesc), len(file_overview_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

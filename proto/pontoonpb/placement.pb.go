@@ -2537,7 +2537,7 @@ type PlacementCall struct {
 	Kind isPlacementCall_Kind `protobuf_oneof:"kind"`
 	// Replaces set_node_state. It is beside that field, because a leader of 0.9.0 would copy unknown fields into the log.
 	ChangeNodeStates  *ChangeNodeStates  `protobuf:"bytes,45,opt,name=change_node_states,json=changeNodeStates,proto3" json:"change_node_states,omitempty"`
-	SettingsCondition *SettingsCondition `protobuf:"bytes,50,opt,name=settings_condition,json=settingsCondition,proto3" json:"settings_condition,omitempty"` // with put_setting
+	SettingsCondition *SettingsCondition `protobuf:"bytes,50,opt,name=settings_condition,json=settingsCondition,proto3" json:"settings_condition,omitempty"` // with put_setting or compact
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }

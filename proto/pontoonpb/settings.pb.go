@@ -75,7 +75,7 @@ func (x BackupStatusResponse_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BackupStatusResponse_State.Descriptor instead.
 func (BackupStatusResponse_State) EnumDescriptor() ([]byte, []int) {
-	return file_settings_proto_rawDescGZIP(), []int{13, 0}
+	return file_settings_proto_rawDescGZIP(), []int{15, 0}
 }
 
 // ChangeEffects says what a change has done or, in a preview, what it would do.
@@ -685,6 +685,127 @@ func (x *Quota) GetLimits() map[string]int64 {
 	return nil
 }
 
+// RetentionSetRequest has exactly one of its first four fields.
+type RetentionSetRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	PeriodMs      int64                  `protobuf:"varint,1,opt,name=period_ms,json=periodMs,proto3" json:"period_ms,omitempty"` // at least 1000
+	Revisions     int64                  `protobuf:"varint,2,opt,name=revisions,proto3" json:"revisions,omitempty"`
+	Off           bool                   `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`                           // keep all history until a client compacts
+	UseFlags      bool                   `protobuf:"varint,4,opt,name=use_flags,json=useFlags,proto3" json:"use_flags,omitempty"` // remove the setting, so that the --auto-compaction-* flags apply
+	Preview       bool                   `protobuf:"varint,5,opt,name=preview,proto3" json:"preview,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetentionSetRequest) Reset() {
+	*x = RetentionSetRequest{}
+	mi := &file_settings_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetentionSetRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetentionSetRequest) ProtoMessage() {}
+
+func (x *RetentionSetRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_settings_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetentionSetRequest.ProtoReflect.Descriptor instead.
+func (*RetentionSetRequest) Descriptor() ([]byte, []int) {
+	return file_settings_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *RetentionSetRequest) GetPeriodMs() int64 {
+	if x != nil {
+		return x.PeriodMs
+	}
+	return 0
+}
+
+func (x *RetentionSetRequest) GetRevisions() int64 {
+	if x != nil {
+		return x.Revisions
+	}
+	return 0
+}
+
+func (x *RetentionSetRequest) GetOff() bool {
+	if x != nil {
+		return x.Off
+	}
+	return false
+}
+
+func (x *RetentionSetRequest) GetUseFlags() bool {
+	if x != nil {
+		return x.UseFlags
+	}
+	return false
+}
+
+func (x *RetentionSetRequest) GetPreview() bool {
+	if x != nil {
+		return x.Preview
+	}
+	return false
+}
+
+type RetentionSetResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Effects       *ChangeEffects         `protobuf:"bytes,1,opt,name=effects,proto3" json:"effects,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RetentionSetResponse) Reset() {
+	*x = RetentionSetResponse{}
+	mi := &file_settings_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RetentionSetResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RetentionSetResponse) ProtoMessage() {}
+
+func (x *RetentionSetResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_settings_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RetentionSetResponse.ProtoReflect.Descriptor instead.
+func (*RetentionSetResponse) Descriptor() ([]byte, []int) {
+	return file_settings_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *RetentionSetResponse) GetEffects() *ChangeEffects {
+	if x != nil {
+		return x.Effects
+	}
+	return nil
+}
+
 // BackupScheduleRequest leaves the fields that it omits unchanged. In a new schedule, they get their defaults.
 type BackupScheduleRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -704,7 +825,7 @@ type BackupScheduleRequest struct {
 
 func (x *BackupScheduleRequest) Reset() {
 	*x = BackupScheduleRequest{}
-	mi := &file_settings_proto_msgTypes[9]
+	mi := &file_settings_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -716,7 +837,7 @@ func (x *BackupScheduleRequest) String() string {
 func (*BackupScheduleRequest) ProtoMessage() {}
 
 func (x *BackupScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_settings_proto_msgTypes[9]
+	mi := &file_settings_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -729,7 +850,7 @@ func (x *BackupScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupScheduleRequest.ProtoReflect.Descriptor instead.
 func (*BackupScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_settings_proto_rawDescGZIP(), []int{9}
+	return file_settings_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BackupScheduleRequest) GetLocation() string {
@@ -813,7 +934,7 @@ type BackupScheduleResponse struct {
 
 func (x *BackupScheduleResponse) Reset() {
 	*x = BackupScheduleResponse{}
-	mi := &file_settings_proto_msgTypes[10]
+	mi := &file_settings_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -825,7 +946,7 @@ func (x *BackupScheduleResponse) String() string {
 func (*BackupScheduleResponse) ProtoMessage() {}
 
 func (x *BackupScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_settings_proto_msgTypes[10]
+	mi := &file_settings_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -838,7 +959,7 @@ func (x *BackupScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupScheduleResponse.ProtoReflect.Descriptor instead.
 func (*BackupScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_settings_proto_rawDescGZIP(), []int{10}
+	return file_settings_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BackupScheduleResponse) GetEffects() *ChangeEffects {
@@ -875,7 +996,7 @@ type BackupStartRequest struct {
 
 func (x *BackupStartRequest) Reset() {
 	*x = BackupStartRequest{}
-	mi := &file_settings_proto_msgTypes[11]
+	mi := &file_settings_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +1008,7 @@ func (x *BackupStartRequest) String() string {
 func (*BackupStartRequest) ProtoMessage() {}
 
 func (x *BackupStartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_settings_proto_msgTypes[11]
+	mi := &file_settings_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +1021,7 @@ func (x *BackupStartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStartRequest.ProtoReflect.Descriptor instead.
 func (*BackupStartRequest) Descriptor() ([]byte, []int) {
-	return file_settings_proto_rawDescGZIP(), []int{11}
+	return file_settings_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BackupStartRequest) GetLocation() string {
@@ -948,7 +1069,7 @@ type BackupHandle struct {
 
 func (x *BackupHandle) Reset() {
 	*x = BackupHandle{}
-	mi := &file_settings_proto_msgTypes[12]
+	mi := &file_settings_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +1081,7 @@ func (x *BackupHandle) String() string {
 func (*BackupHandle) ProtoMessage() {}
 
 func (x *BackupHandle) ProtoReflect() protoreflect.Message {
-	mi := &file_settings_proto_msgTypes[12]
+	mi := &file_settings_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +1094,7 @@ func (x *BackupHandle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHandle.ProtoReflect.Descriptor instead.
 func (*BackupHandle) Descriptor() ([]byte, []int) {
-	return file_settings_proto_rawDescGZIP(), []int{12}
+	return file_settings_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *BackupHandle) GetLocation() string {
@@ -1006,7 +1127,7 @@ type BackupStatusResponse struct {
 
 func (x *BackupStatusResponse) Reset() {
 	*x = BackupStatusResponse{}
-	mi := &file_settings_proto_msgTypes[13]
+	mi := &file_settings_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1139,7 @@ func (x *BackupStatusResponse) String() string {
 func (*BackupStatusResponse) ProtoMessage() {}
 
 func (x *BackupStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_settings_proto_msgTypes[13]
+	mi := &file_settings_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1152,7 @@ func (x *BackupStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatusResponse.ProtoReflect.Descriptor instead.
 func (*BackupStatusResponse) Descriptor() ([]byte, []int) {
-	return file_settings_proto_rawDescGZIP(), []int{13}
+	return file_settings_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *BackupStatusResponse) GetState() BackupStatusResponse_State {
@@ -1100,7 +1221,7 @@ type AdoptionReleaseRequest struct {
 
 func (x *AdoptionReleaseRequest) Reset() {
 	*x = AdoptionReleaseRequest{}
-	mi := &file_settings_proto_msgTypes[14]
+	mi := &file_settings_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1112,7 +1233,7 @@ func (x *AdoptionReleaseRequest) String() string {
 func (*AdoptionReleaseRequest) ProtoMessage() {}
 
 func (x *AdoptionReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_settings_proto_msgTypes[14]
+	mi := &file_settings_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1125,7 +1246,7 @@ func (x *AdoptionReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptionReleaseRequest.ProtoReflect.Descriptor instead.
 func (*AdoptionReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_settings_proto_rawDescGZIP(), []int{14}
+	return file_settings_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AdoptionReleaseRequest) GetLeases() []*HeldLease {
@@ -1153,7 +1274,7 @@ type HeldLease struct {
 
 func (x *HeldLease) Reset() {
 	*x = HeldLease{}
-	mi := &file_settings_proto_msgTypes[15]
+	mi := &file_settings_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1165,7 +1286,7 @@ func (x *HeldLease) String() string {
 func (*HeldLease) ProtoMessage() {}
 
 func (x *HeldLease) ProtoReflect() protoreflect.Message {
-	mi := &file_settings_proto_msgTypes[15]
+	mi := &file_settings_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1178,7 +1299,7 @@ func (x *HeldLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldLease.ProtoReflect.Descriptor instead.
 func (*HeldLease) Descriptor() ([]byte, []int) {
-	return file_settings_proto_rawDescGZIP(), []int{15}
+	return file_settings_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *HeldLease) GetId() int64 {
@@ -1262,7 +1383,15 @@ const file_settings_proto_rawDesc = "" +
 	"\x06limits\x18\x03 \x03(\v2\x1c.pontoonpb.Quota.LimitsEntryR\x06limits\x1a9\n" +
 	"\vLimitsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xed\x02\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\x99\x01\n" +
+	"\x13RetentionSetRequest\x12\x1b\n" +
+	"\tperiod_ms\x18\x01 \x01(\x03R\bperiodMs\x12\x1c\n" +
+	"\trevisions\x18\x02 \x01(\x03R\trevisions\x12\x10\n" +
+	"\x03off\x18\x03 \x01(\bR\x03off\x12\x1b\n" +
+	"\tuse_flags\x18\x04 \x01(\bR\buseFlags\x12\x18\n" +
+	"\apreview\x18\x05 \x01(\bR\apreview\"J\n" +
+	"\x14RetentionSetResponse\x122\n" +
+	"\aeffects\x18\x01 \x01(\v2\x18.pontoonpb.ChangeEffectsR\aeffects\"\xed\x02\n" +
 	"\x15BackupScheduleRequest\x12\x1a\n" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1e\n" +
@@ -1338,7 +1467,7 @@ func file_settings_proto_rawDescGZIP() []byte {
 }
 
 var file_settings_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_settings_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_settings_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_settings_proto_goTypes = []any{
 	(BackupStatusResponse_State)(0), // 0: pontoonpb.BackupStatusResponse.State
 	(*ChangeEffects)(nil),           // 1: pontoonpb.ChangeEffects
@@ -1350,38 +1479,41 @@ var file_settings_proto_goTypes = []any{
 	(*QuotaSetRequest)(nil),         // 7: pontoonpb.QuotaSetRequest
 	(*QuotaSetResponse)(nil),        // 8: pontoonpb.QuotaSetResponse
 	(*Quota)(nil),                   // 9: pontoonpb.Quota
-	(*BackupScheduleRequest)(nil),   // 10: pontoonpb.BackupScheduleRequest
-	(*BackupScheduleResponse)(nil),  // 11: pontoonpb.BackupScheduleResponse
-	(*BackupStartRequest)(nil),      // 12: pontoonpb.BackupStartRequest
-	(*BackupHandle)(nil),            // 13: pontoonpb.BackupHandle
-	(*BackupStatusResponse)(nil),    // 14: pontoonpb.BackupStatusResponse
-	(*AdoptionReleaseRequest)(nil),  // 15: pontoonpb.AdoptionReleaseRequest
-	(*HeldLease)(nil),               // 16: pontoonpb.HeldLease
-	nil,                             // 17: pontoonpb.BalanceSetRequest.SettingsEntry
-	nil,                             // 18: pontoonpb.BalanceSetResponse.SettingsEntry
-	nil,                             // 19: pontoonpb.QuotaSetRequest.LimitsEntry
-	nil,                             // 20: pontoonpb.Quota.LimitsEntry
-	(*TenantStatus)(nil),            // 21: pontoonpb.TenantStatus
+	(*RetentionSetRequest)(nil),     // 10: pontoonpb.RetentionSetRequest
+	(*RetentionSetResponse)(nil),    // 11: pontoonpb.RetentionSetResponse
+	(*BackupScheduleRequest)(nil),   // 12: pontoonpb.BackupScheduleRequest
+	(*BackupScheduleResponse)(nil),  // 13: pontoonpb.BackupScheduleResponse
+	(*BackupStartRequest)(nil),      // 14: pontoonpb.BackupStartRequest
+	(*BackupHandle)(nil),            // 15: pontoonpb.BackupHandle
+	(*BackupStatusResponse)(nil),    // 16: pontoonpb.BackupStatusResponse
+	(*AdoptionReleaseRequest)(nil),  // 17: pontoonpb.AdoptionReleaseRequest
+	(*HeldLease)(nil),               // 18: pontoonpb.HeldLease
+	nil,                             // 19: pontoonpb.BalanceSetRequest.SettingsEntry
+	nil,                             // 20: pontoonpb.BalanceSetResponse.SettingsEntry
+	nil,                             // 21: pontoonpb.QuotaSetRequest.LimitsEntry
+	nil,                             // 22: pontoonpb.Quota.LimitsEntry
+	(*TenantStatus)(nil),            // 23: pontoonpb.TenantStatus
 }
 var file_settings_proto_depIdxs = []int32{
-	17, // 0: pontoonpb.BalanceSetRequest.settings:type_name -> pontoonpb.BalanceSetRequest.SettingsEntry
+	19, // 0: pontoonpb.BalanceSetRequest.settings:type_name -> pontoonpb.BalanceSetRequest.SettingsEntry
 	1,  // 1: pontoonpb.BalanceSetResponse.effects:type_name -> pontoonpb.ChangeEffects
-	18, // 2: pontoonpb.BalanceSetResponse.settings:type_name -> pontoonpb.BalanceSetResponse.SettingsEntry
+	20, // 2: pontoonpb.BalanceSetResponse.settings:type_name -> pontoonpb.BalanceSetResponse.SettingsEntry
 	5,  // 3: pontoonpb.RuleSetRequest.set:type_name -> pontoonpb.PlacementRule
 	1,  // 4: pontoonpb.RuleSetResponse.effects:type_name -> pontoonpb.ChangeEffects
-	19, // 5: pontoonpb.QuotaSetRequest.limits:type_name -> pontoonpb.QuotaSetRequest.LimitsEntry
+	21, // 5: pontoonpb.QuotaSetRequest.limits:type_name -> pontoonpb.QuotaSetRequest.LimitsEntry
 	1,  // 6: pontoonpb.QuotaSetResponse.effects:type_name -> pontoonpb.ChangeEffects
 	9,  // 7: pontoonpb.QuotaSetResponse.quotas:type_name -> pontoonpb.Quota
-	21, // 8: pontoonpb.QuotaSetResponse.tenant:type_name -> pontoonpb.TenantStatus
-	20, // 9: pontoonpb.Quota.limits:type_name -> pontoonpb.Quota.LimitsEntry
-	1,  // 10: pontoonpb.BackupScheduleResponse.effects:type_name -> pontoonpb.ChangeEffects
-	0,  // 11: pontoonpb.BackupStatusResponse.state:type_name -> pontoonpb.BackupStatusResponse.State
-	16, // 12: pontoonpb.AdoptionReleaseRequest.leases:type_name -> pontoonpb.HeldLease
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	23, // 8: pontoonpb.QuotaSetResponse.tenant:type_name -> pontoonpb.TenantStatus
+	22, // 9: pontoonpb.Quota.limits:type_name -> pontoonpb.Quota.LimitsEntry
+	1,  // 10: pontoonpb.RetentionSetResponse.effects:type_name -> pontoonpb.ChangeEffects
+	1,  // 11: pontoonpb.BackupScheduleResponse.effects:type_name -> pontoonpb.ChangeEffects
+	0,  // 12: pontoonpb.BackupStatusResponse.state:type_name -> pontoonpb.BackupStatusResponse.State
+	18, // 13: pontoonpb.AdoptionReleaseRequest.leases:type_name -> pontoonpb.HeldLease
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_settings_proto_init() }
@@ -1390,14 +1522,14 @@ func file_settings_proto_init() {
 		return
 	}
 	file_tenants_proto_init()
-	file_settings_proto_msgTypes[9].OneofWrappers = []any{}
+	file_settings_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_settings_proto_rawDesc), len(file_settings_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   20,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -811,6 +811,7 @@ type TenantDeleteResponse struct {
 	Adoptions     []string               `protobuf:"bytes,5,rep,name=adoptions,proto3" json:"adoptions,omitempty"`
 	Warnings      []string               `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Retires       bool                   `protobuf:"varint,7,opt,name=retires,proto3" json:"retires,omitempty"` // its names and its prefix are retired; false until the upgrade from 0.8.0 is finished
+	History       string                 `protobuf:"bytes,8,opt,name=history,proto3" json:"history,omitempty"`  // a sentence on when automatic compaction removes its history; empty: that is off
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -892,6 +893,13 @@ func (x *TenantDeleteResponse) GetRetires() bool {
 		return x.Retires
 	}
 	return false
+}
+
+func (x *TenantDeleteResponse) GetHistory() string {
+	if x != nil {
+		return x.History
+	}
+	return ""
 }
 
 type TenantForgetRequest struct {
@@ -1307,7 +1315,7 @@ const file_tenants_proto_rawDesc = "" +
 	"\x13TenantDeleteRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x18\n" +
 	"\apreview\x18\x02 \x01(\bR\apreview\x123\n" +
-	"\tpreviewed\x18\x03 \x01(\v2\x15.pontoonpb.AuthTenantR\tpreviewed\"\xe1\x01\n" +
+	"\tpreviewed\x18\x03 \x01(\v2\x15.pontoonpb.AuthTenantR\tpreviewed\"\xfb\x01\n" +
 	"\x14TenantDeleteResponse\x12-\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x15.pontoonpb.AuthTenantR\x06tenant\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x03R\x04keys\x12\x16\n" +
@@ -1315,7 +1323,8 @@ const file_tenants_proto_rawDesc = "" +
 	"\bsettings\x18\x04 \x03(\tR\bsettings\x12\x1c\n" +
 	"\tadoptions\x18\x05 \x03(\tR\tadoptions\x12\x1a\n" +
 	"\bwarnings\x18\x06 \x03(\tR\bwarnings\x12\x18\n" +
-	"\aretires\x18\a \x01(\bR\aretires\"G\n" +
+	"\aretires\x18\a \x01(\bR\aretires\x12\x18\n" +
+	"\ahistory\x18\b \x01(\tR\ahistory\"G\n" +
 	"\x13TenantForgetRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x18\n" +
 	"\apreview\x18\x02 \x01(\bR\apreview\"^\n" +

@@ -1,14 +1,11 @@
 package node
 
 import (
-	"context"
 	"strconv"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/compactor"
-	"github.com/pontoon-kv/pontoon/proto/ids"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.uber.org/zap"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 )
 
 // The values of AutoCompaction.Mode.
@@ -17,14 +14,16 @@ const (
 	CompactRevision = "revision"
 )
 
-// AutoCompaction says how much history the cluster keeps when it compacts automatically. The zero value keeps
-// everything.
+// AutoCompaction says how much history the cluster keeps when it compacts automatically, until an operator sets the
+// retention. The zero value keeps everything.
 type AutoCompaction struct {
 	Mode string // CompactPeriodic or CompactRevision
 	// Period is how long history is kept, Revisions how many revisions of it are kept. The field that Mode
 	// does not name is 0.
 	Period    time.Duration
 	Revisions int64
+	// Never keeps this node from compacting even if the cluster has a retention. It is for nodes that run on copies, for a salvage.
+	Never bool
 }
 
 // ParseAutoCompaction reads etcd's two flags. A plain number is hours or revisions, depending on the mode;
@@ -53,28 +52,15 @@ func ParseAutoCompaction(mode, retention string) (a AutoCompaction, err error) {
 	return a, nil
 }
 
-// Enabled reports whether the cluster compacts automatically.
+// Enabled reports whether these flags turn automatic compaction on.
 func (a AutoCompaction) Enabled() bool { return a.Period > 0 || a.Revisions > 0 }
 
-// newCompactor returns the automatic compaction; nil: there is none.
-func (f *frontend) newCompactor() *compactor.Compactor {
-	n, a := f.n, f.n.cfg.AutoCompaction
-	if !a.Enabled() {
-		return nil
-	}
-	return compactor.New(compactor.Config{
-		Period: a.Period, Revisions: a.Revisions,
-		Node: n.id.Node, Sequencer: n.client, Store: n.data, Logger: n.log.With(zap.String("mode", a.Mode)),
-		Compact: func(ctx context.Context, rev ids.Revision) error {
-			_, err := n.KV().Compact(ctx, &pb.CompactionRequest{Revision: int64(rev)})
-			return err
-		},
-	})
+func (a AutoCompaction) policy() setting.RetentionPolicy {
+	return setting.RetentionPolicy{Period: a.Period, Revisions: a.Revisions}
 }
 
-// runAutoCompaction compacts the cluster while this node is the sequencer's.
-func (f *frontend) runAutoCompaction(ctx context.Context) {
-	if c := f.compactor; c != nil {
-		c.Run(ctx)
-	}
+func newCompactor(n *Node) *compactor.Compactor {
+	return compactor.New(compactor.Config{
+		Flags: n.cfg.AutoCompaction.policy(), Node: n.id.Node, Placement: n.client, Store: n.data, Logger: n.log,
+	})
 }

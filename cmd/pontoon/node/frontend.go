@@ -68,12 +68,12 @@ type frontend struct {
 
 	learning  learning
 	recovery  *recovery.Service
-	compactor *compactor.Compactor // nil: there is no automatic compaction
+	compactor *compactor.Compactor
 }
 
 // openFrontend creates the client-facing services in dependency order, and registers their handlers for other nodes.
 func (n *Node) openFrontend() (err error) {
-	f := &frontend{n: n}
+	f := &frontend{n: n, compactor: newCompactor(n)}
 	var opened []io.Closer
 	defer func() {
 		if err == nil {
@@ -137,7 +137,7 @@ func (n *Node) openFrontend() (err error) {
 	n.users.Replaced = f.hub.PermissionsChanged
 	n.ranges.SetTransactions(f.txns)
 	n.ranges.SetLeases(f.leases)
-	f.pieces, f.compactor = f.openArchiver(), f.newCompactor()
+	f.pieces = f.openArchiver()
 	f.handlePeers()
 	return nil
 }
@@ -230,7 +230,7 @@ func (f *frontend) newServices() (*api.Services, error) {
 	if err := f.openAdoptions(); err != nil {
 		return nil, err
 	}
-	n.problems.Watch(func() []*pontoonpb.Problem { return tenantProblems(n) })
+	n.problems.Watch(func() []*pontoonpb.Problem { return f.tenantProblems() })
 	return api.New(api.Config{
 		ClusterID: n.id.ClusterID, Node: n.id.Node,
 		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes), MaxKeyBytes: int(c.MaxKeyBytes)},
@@ -245,7 +245,7 @@ func (f *frontend) newServices() (*api.Services, error) {
 		Adoptions: f.adoptions, Tokens: n.client, Splits: n.ranges,
 		CaughtUp: n.registrar.gate,
 		Records:  f.newRecords(),
-		Tenants:  &tenancy.Node{Placement: n.client.Tenancy(), Floors: n.users.Floors, AutoCompaction: c.AutoCompaction.Enabled()},
+		Tenants:  &tenancy.Node{Placement: n.client.Tenancy(), Floors: n.users.Floors}, Retention: c.AutoCompaction.policy(),
 	})
 }
 

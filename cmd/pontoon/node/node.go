@@ -312,7 +312,7 @@ func (n *Node) openPlacement() (err error) {
 		Transport: n.net, Wall: n.wall, Unforgotten: n.recoverDecision, OnMembership: n.peers.Wake,
 		Logger: n.log, Registerer: c.Registerer,
 		Control: control.Config{
-			Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(),
+			Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(), Retention: c.AutoCompaction.policy(),
 			InheritAudit: auditHandover{n}.inherit, AuditSealTime: audit.SealTime,
 		},
 	})
@@ -446,7 +446,9 @@ func (n *Node) startServices() error {
 	})
 	n.spawn(n.agent.Run)
 	n.spawn(n.reconciler.Run)
-	n.spawn(n.frontend.runAutoCompaction)
+	if !n.cfg.AutoCompaction.Never {
+		n.spawn(n.frontend.compactor.Run)
+	}
 	n.spawn(n.frontend.runLeaseSweeps)
 	n.spawn(n.frontend.pieces.keeper.Run)
 	n.support.Run(n.frontend.fences.Run)

@@ -7,8 +7,8 @@ import (
 )
 
 // tenantProblems warns of tenants whose history is never removed. Only the sequencer's node compacts, so only it reports.
-func tenantProblems(n *Node) []*pontoonpb.Problem {
-	if n.cfg.AutoCompaction.Enabled() || !n.users.Copy().HasNamespaces() || n.client.SequencerNode() != n.id.Node {
+func (f *frontend) tenantProblems() []*pontoonpb.Problem {
+	if !f.compactor.Off() || !f.n.users.Copy().HasNamespaces() {
 		return nil
 	}
 	return []*pontoonpb.Problem{problem.TenantsUncompacted.New(tenancy.NoAutoCompaction)}

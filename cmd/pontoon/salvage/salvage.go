@@ -160,6 +160,7 @@ func (o *Options) run(ctx context.Context, v *survivors, use func(*backup.Snapsh
 func startAll(ctx context.Context, copies []*copied, net *simnet.Network) (running []*node.Node, err error) {
 	for _, c := range copies {
 		cfg := c.cfg
+		cfg.AutoCompaction.Never = true
 		cfg.Balance.Paused = map[string]bool{}
 		for _, name := range balancer.Schedulers() {
 			cfg.Balance.Paused[name] = true // new replicas would only take disk space

@@ -208,7 +208,7 @@ var (
 		"see pontoon quota list; raise the limit that was reached with pontoon tenant set or pontoon quota set"+root+
 			", or reduce that usage (bytes include history until it is compacted)")
 	TenantsUncompacted = declare("tenants-uncompacted", Warning, "There are [tenants](tenants.md#compaction), but automatic compaction is off",
-		"start all nodes with --auto-compaction-retention, such as 10m")
+		"set a retention, as with `pontoon cluster retention 10m`"+root)
 	TenantDeleting = declare("tenant-deleting", Warning,
 		"The [deletion of a tenant](tenants.md#delete-a-tenant) is in progress, or was interrupted",
 		"unless `pontoon tenant delete` is still running, run it again"+root)

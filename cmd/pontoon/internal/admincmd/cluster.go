@@ -25,7 +25,7 @@ func newClusterCommand() *cobra.Command {
 		Short:   "Show cluster health, events and settings",
 		Example: "  pontoon cluster status\n  pontoon cluster status --watch",
 	}, newClusterStatusCommand(), newClusterEventsCommand(), newClusterSettingsCommand(),
-		newFinishUpgradeCommand())
+		newClusterRetentionCommand(), newFinishUpgradeCommand())
 }
 
 func newClusterStatusCommand() *cobra.Command {
@@ -79,6 +79,7 @@ type clusterView struct {
 	Disks   string        `json:"disks,omitempty"`
 	// FullSeconds is the time until the first disk is full. It is absent unless that is soon.
 	FullSeconds int64             `json:"fullInSeconds,omitempty"`
+	History     *retentionView    `json:"history,omitempty"`
 	Speed       string            `json:"speed,omitempty"`
 	Leaders     *leadersView      `json:"leaders,omitempty"`
 	FatalPairs  *pairsView        `json:"fatalPairs,omitempty"`
@@ -154,7 +155,7 @@ func newClusterView(a *cli.Conn, o *pontoonpb.OverviewResponse) *clusterView {
 		Jobs: runningJobs(o.Jobs), Paused: []string{}, Problems: []string{},
 		Disks: o.Fills, FullSeconds: o.FullInSeconds, Speed: o.Speed, Versions: map[string]string{},
 		Missing: o.Errors, Domains: newDomainViews(o.FaultTolerance), Rebalancing: newRebalancingView(o.Rebalancing),
-		ByRule: newRuleToleranceViews(o.FaultTolerance), source: o,
+		ByRule: newRuleToleranceViews(o.FaultTolerance), History: newRetentionView(o.Compaction), source: o,
 	}
 	if o.NodePairs > 0 {
 		v.FatalPairs = &pairsView{o.FatalPairs, o.NodePairs, float64(o.FatalPairs) / float64(o.NodePairs)}
@@ -238,6 +239,9 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 			f.Count, f.Of, 100*f.Share))
 	}
 	p.entry("Disks", v.Disks)
+	if v.History != nil {
+		p.entry("History", v.History.Text)
+	}
 	p.entry("Clients", v.Speed)
 	p.entry("Alarms", cli.OrNone(strings.Join(v.Alarms, ", ")))
 	p.entry("Paused", cli.OrNone(strings.Join(v.pauses, ", ")))

@@ -29,6 +29,12 @@ func (f *fakeCluster) QuotaSet(ctx context.Context, r *pontoonpb.QuotaSetRequest
 	return f.records().QuotaSet(ctx, setting.Caller{Root: true}, r)
 }
 
+func (f *fakeCluster) RetentionSet(ctx context.Context, r *pontoonpb.RetentionSetRequest) (*pontoonpb.RetentionSetResponse, error) {
+	return f.records().RetentionSet(ctx, setting.Caller{Root: true}, r)
+}
+
+func (f *fakeCluster) RequireFeatures(context.Context, ...string) error { return nil }
+
 func (f *fakeCluster) SettingsUnder(...string) func(context.Context) (map[string][]byte, error) {
 	return func(context.Context) (map[string][]byte, error) {
 		f.mu.Lock()

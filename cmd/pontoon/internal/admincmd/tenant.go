@@ -234,7 +234,7 @@ func deleteTenant(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	result := &deletedTenant{
 		Name: tenancy.Label(t), Prefix: escapedPrefix(t.Prefix), Existed: true,
 		Users: t.Members, Keys: left.Keys, Leases: left.Leases, Settings: left.Settings, Adoptions: left.Adoptions, Notes: left.Warnings,
-		retires: left.Retires,
+		History: left.History, retires: left.Retires,
 	}
 	fmt.Fprintf(out, "Tenant %s will be deleted, with %s under %s and %s.\n", result.Name,
 		previewCount(left.Keys, "key"), result.Prefix, previewCount(left.Leases, "lease"))
@@ -309,6 +309,7 @@ type deletedTenant struct {
 	Leases    int64    `json:"leases"` // -1: unknown
 	Settings  []string `json:"settings,omitempty"`
 	Adoptions []string `json:"adoptions,omitempty"`
+	History   string   `json:"history,omitempty"` // when it is removed
 	Notes     []string `json:"warnings,omitempty"`
 
 	retires bool
@@ -320,6 +321,9 @@ func (t *deletedTenant) Print(w io.Writer, _ bool) error {
 	switch {
 	case t.Deleted:
 		fmt.Fprintf(w, "Deleted tenant %s.\n", t.Name)
+		if t.History != "" {
+			printLines(w, t.History)
+		}
 		if t.retires {
 			fmt.Fprintln(w, "Its name, prefix and users' names are retired. To use them again, pass --same-customer to "+
 				"pontoon tenant create, or run pontoon tenant forget.")

@@ -25,6 +25,7 @@ func newUndoCommand() *cobra.Command {
 		Long: `Write the keys that a prefix had at a point in time, as new revisions and in their former order. By default, only
 missing keys are created. Keys that had a lease are skipped. If the history has been compacted, name a backup
 location with --from. pontoon keys dump takes the same flags, to look at those keys first.
+To keep the history while you investigate, raise pontoon cluster retention.
 
 --at never chooses a revision after the time, and prints which one it has chosen.` + writeHelp,
 		Example: `  pontoon keys undo /app/ --at 5m --dry-run

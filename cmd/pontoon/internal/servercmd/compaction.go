@@ -13,7 +13,8 @@ type compactionFlags struct{ mode, retention string }
 
 func (f *compactionFlags) register(fs *pflag.FlagSet) {
 	fs.StringVar(&f.retention, "auto-compaction-retention", "0",
-		"history to retain: hours or a duration such as 30m in periodic mode, a revision count in revision mode (0: no auto-compaction)")
+		"history to retain: hours or a duration such as 30m in periodic mode, a revision count in revision mode (0: no auto-compaction); "+
+			"pontoon cluster retention overrides it")
 	fs.StringVar(&f.mode, "auto-compaction-mode", node.CompactPeriodic,
 		"unit of --auto-compaction-retention: periodic (time) or revision")
 }

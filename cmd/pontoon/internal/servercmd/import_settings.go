@@ -42,6 +42,9 @@ func (s *pastSource) restoreSettings(
 		} else if value := s.balanceOf(name, all[name], replicas); value != nil {
 			restored[name] = value
 			s.restored = append(s.restored, "rebalancing settings "+string(value))
+		} else if policy, ok := setting.ReadRetention(one, setting.RetentionPolicy{}); ok {
+			restored[name] = all[name]
+			s.restored = append(s.restored, retentionText(policy))
 		} else if portable := setting.Portable(one); len(job.Stopped(portable)) > 0 {
 			maps.Copy(restored, portable)
 		} else if strings.HasPrefix(name, gate.FenceSetting) && gate.CheckSetting(name, all[name]) == nil {
@@ -67,9 +70,15 @@ func fileSettingsLines(settings map[string][]byte, o *serverOptions) []string {
 	}
 	quotas := humanize.Count(quota.Count(settings), "quota")
 	rules := humanize.Count(len(rule.FromSettings(settings).All()), "placement rule")
+	restored := "Restored settings: " + quotas + ", " + rules
+	if policy, ok := setting.ReadRetention(settings, setting.RetentionPolicy{}); ok {
+		restored += ", " + retentionText(policy)
+	}
 	warnings := ruleWarnings(settings, max(len(o.cfg.InitialCluster), 1))
-	return slices.Concat([]string{"Restored settings: " + quotas + ", " + rules}, warnings, scheduleWarnings(settings))
+	return slices.Concat([]string{restored}, warnings, scheduleWarnings(settings))
 }
+
+func retentionText(p setting.RetentionPolicy) string { return fmt.Sprintf("the retention (%v)", p) }
 
 // scheduleWarnings names the backup schedules that the new cluster gets as stopped ones.
 func scheduleWarnings(settings map[string][]byte) (lines []string) {

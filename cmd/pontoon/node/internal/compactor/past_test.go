@@ -4,39 +4,37 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// TestPeriodicCompaction: a revision is compacted when it is older than the period, and not much later.
+// TestPeriodicCompaction: a revision expires when it is older than the period, and not much later. One record serves all periods.
 func TestPeriodicCompaction(t *testing.T) {
-	for _, period := range []time.Duration{time.Minute, time.Hour, 5 * time.Hour} {
-		p := past{a: Policy{Period: period}}
-		start := time.Unix(0, 0)
-		at := func(now time.Time) ids.Revision { return ids.Revision(now.Sub(start) / time.Second) }
-		compacted, count := ids.Revision(0), 0
-		for now := start; now.Before(start.Add(4 * period)); now = now.Add(p.a.interval()) {
-			rev := p.look(now, 1, at(now))
-			if rev == 0 {
-				continue
-			}
-			age := time.Duration(at(now)-rev) * time.Second
-			if age < period || age > period+2*p.a.interval() {
-				t.Errorf("period %v: a revision is compacted after %v", period, age)
-			}
-			compacted, count, p.last = rev, count+1, now
+	var p past
+	start := time.Unix(0, 0)
+	for elapsed := time.Duration(0); elapsed < 6*time.Hour; elapsed += sampleEvery {
+		now, current := start.Add(elapsed), ids.Revision(1+elapsed/sampleEvery)
+		p.note(sighting{now, 1, current})
+		if current%100 != 0 {
+			continue
 		}
-		most, kept := 4*int(period/min(period, compactEvery)), 2+int(period/p.a.interval())
-		if compacted == 0 || count > most || len(p.seen) > kept {
-			t.Errorf("period %v: %d compactions, the last at %d; %d sightings are kept",
-				period, count, compacted, len(p.seen))
+		for _, period := range []time.Duration{time.Second, time.Minute, time.Hour, 5 * time.Hour} {
+			rev := p.expired(setting.RetentionPolicy{Period: period}, now)
+			age := time.Duration(current-rev) * sampleEvery
+			if rev == 0 && elapsed >= period || rev != 0 && (age < period || age > period+period/precision) {
+				t.Fatalf("after %v, period %v: revision %d expires at the age of %v", elapsed, period, rev, age)
+			}
 		}
+	}
+	if len(p) > 1200 {
+		t.Errorf("%d sightings are kept", len(p))
 	}
 }
 
 // TestRevisionCompaction: exactly the configured number of revisions is kept, although a new sequencer skips
 // some.
 func TestRevisionCompaction(t *testing.T) {
-	p := past{a: Policy{Revisions: 100}}
+	var p past
 	for _, c := range []struct {
 		epoch     uint64
 		rev, want ids.Revision
@@ -46,15 +44,38 @@ func TestRevisionCompaction(t *testing.T) {
 		{2, 5000, 80},
 		{2, 5060, 140}, {2, 5099, 179}, {2, 5101, 5001}, {2, 9000, 8900},
 	} {
-		if got := p.look(time.Now(), c.epoch, c.rev); got != c.want {
+		p.note(sighting{epoch: c.epoch, rev: c.rev})
+		got := p.beyond(100)
+		if got != c.want {
 			t.Errorf("at %d: compacted at %d, want %d", c.rev, got, c.want)
 		}
+		p.forget(got)
 	}
-	if len(p.seen) > 2 {
-		t.Errorf("%d sightings are kept", len(p.seen))
+	if len(p) > 2 {
+		t.Errorf("%d sightings are kept", len(p))
 	}
-	late := past{a: Policy{Revisions: 100}}
-	if got := late.look(time.Now(), 7, 5000); got != 4900 {
+	if got := (past{{epoch: 7, rev: 5000}}).beyond(100); got != 4900 {
 		t.Errorf("a node that knows nothing of the past compacts at %d", got)
+	}
+}
+
+func TestPastIsBounded(t *testing.T) {
+	var p past
+	for i := range sightingsMax {
+		p = append(p, sighting{epoch: uint64(i / 2), rev: ids.Revision(i)})
+	}
+	p.note(sighting{epoch: sightingsMax, rev: 2 * sightingsMax})
+	if len(p) > sightingsMax || p[0].rev != 0 {
+		t.Errorf("%d sightings, from revision %d", len(p), p[0].rev)
+	}
+}
+
+func TestRepeatedRevisionsAreYoung(t *testing.T) {
+	start := time.Unix(0, 0)
+	p := past{{start, 1, 10}, {start.Add(time.Minute), 1, 100}}
+	now := start.Add(2 * time.Hour)
+	p.note(sighting{now, 2, 50})
+	if got := p.expired(setting.RetentionPolicy{Period: time.Hour}, now); got != 10 {
+		t.Errorf("revision %d has expired, want 10", got)
 	}
 }

@@ -2,13 +2,15 @@ package compactor
 
 import (
 	"encoding/json"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// In revision mode the sightings outlive the process. Otherwise a node that restarts would not know which of the
-// earlier revisions exist, and would either never compact them or count a gap of a million as history.
+// The sightings outlive the process. Otherwise a node that restarts would count a gap of a million revisions as history, and
+// one that restarts more often than the retention would never compact. Their ages are stored instead of their times, so neither
+// a wrong clock nor an outage uses up the retention.
 
 // Store is the node's engine.
 type Store interface {
@@ -17,13 +19,15 @@ type Store interface {
 	Ranges() ([]storage.RangeState, error)
 }
 
-// recordName is the node-local value with the sightings, as a JSON list of [epoch, revision].
+// recordName is the node-local value with the sightings, as a JSON list of [epoch, revision, age in seconds].
+// 0.9.0 ignores the ages, and omits them.
 const recordName = "auto-compaction"
 
 func (c *Compactor) save() error {
-	record := make([][2]uint64, len(c.past.seen))
-	for i, s := range c.past.seen {
-		record[i] = [2]uint64{s.epoch, uint64(s.rev)}
+	c.saved = time.Now()
+	record := make([][3]uint64, len(c.past))
+	for i, s := range c.past {
+		record[i] = [3]uint64{s.epoch, uint64(s.rev), uint64(c.saved.Sub(s.at) / time.Second)}
 	}
 	value, err := json.Marshal(record)
 	if err != nil {
@@ -36,7 +40,7 @@ func (c *Compactor) save() error {
 // previous process stopped, and it is before any gap that the restart itself has caused.
 func (c *Compactor) load() error {
 	value, ok, err := c.cfg.Store.GetNodeValue(recordName)
-	var record [][2]uint64
+	var record [][3]uint64
 	if err == nil && ok {
 		err = json.Unmarshal(value, &record)
 	}
@@ -44,10 +48,12 @@ func (c *Compactor) load() error {
 		return err
 	}
 	var last sighting
+	now := time.Now()
 	for _, r := range record {
-		last = sighting{epoch: r[0], rev: ids.Revision(r[1])}
-		c.past.seen = append(c.past.seen, last)
+		last = sighting{at: now.Add(-time.Duration(r[2]) * time.Second), epoch: r[0], rev: ids.Revision(r[1])}
+		c.past = append(c.past, last)
 	}
+	last.at = now
 	states, err := c.cfg.Store.Ranges()
 	for _, s := range states {
 		last.rev = max(last.rev, s.Applied.MaxRevision)

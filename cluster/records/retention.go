@@ -1,0 +1,56 @@
+package records
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/setting"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+var retentionScope = scope{read: []string{setting.Retention}, unchanged: []string{setting.Retention}}
+
+// RetentionSet implements the admin call.
+func (s *Service) RetentionSet(ctx context.Context, _ setting.Caller, r *pontoonpb.RetentionSetRequest) (*pontoonpb.RetentionSetResponse, error) {
+	policy := setting.RetentionPolicy{Period: time.Duration(r.PeriodMs) * time.Millisecond, Revisions: r.Revisions}
+	chosen := slices.DeleteFunc([]bool{r.PeriodMs != 0, r.Revisions != 0, r.Off, r.UseFlags}, func(is bool) bool { return !is })
+	overflows := policy.Period.Milliseconds() != r.PeriodMs
+	tooShort := r.PeriodMs != 0 && policy.Period < time.Second
+	if len(chosen) != 1 || overflows || tooShort || r.Revisions < 0 {
+		return nil, invalid("invalid retention: expected one of a duration from 1s to 292 years, a positive number of revisions, off and default")
+	}
+	// The commit needs the feature too, but a preview must fail where the change would.
+	if err := s.Placement.RequireFeatures(ctx, catalog.FeatureRetention); err != nil {
+		return nil, err
+	}
+	value, _ := json.Marshal(policy) // it has only numbers
+	if r.UseFlags {
+		value = nil
+	}
+	effects, err := s.change(ctx, retentionScope, r.Preview, func(d *draft) error {
+		if err := d.put(setting.Retention, value); err != nil {
+			return err
+		}
+		before, after := retentionName(d.before), retentionName(d.after)
+		if len(d.puts) == 0 {
+			d.say("The retention is %s already.", after)
+			return nil
+		}
+		d.say("Retention: %s -> %s", before, after)
+		if !r.Off {
+			d.say("Older history may be compacted at once. Reads, watches and pontoon keys undo cannot reach it afterwards.")
+		}
+		return nil
+	})
+	return &pontoonpb.RetentionSetResponse{Effects: effects}, err
+}
+
+func retentionName(stored map[string][]byte) string {
+	if policy, isSet := setting.ReadRetention(stored, setting.RetentionPolicy{}); isSet {
+		return policy.String()
+	}
+	return "default"
+}
