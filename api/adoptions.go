@@ -93,7 +93,11 @@ func (e exports) Snapshot(ctx context.Context, o backup.Options, use func(*backu
 		prefix = string(o.Tenant.Prefix)
 	}
 	if prefix == "" {
-		return e.Backup.Snapshot(ctx, o, use)
+		err := e.Backup.Snapshot(ctx, o, use)
+		if err == nil {
+			e.svc.admin.NoteSnapshot(ctx)
+		}
+		return err
 	}
 	export := e.svc.adoptions.Export(prefix, o.AllowStale)
 	if err := e.check(ctx, export); err != nil {

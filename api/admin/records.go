@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/api/guard"
 	"github.com/pontoon-kv/pontoon/placement/setting"
@@ -31,6 +32,17 @@ func askRecords[R, T proto.Message](
 	ctx context.Context, s *Service, method func(context.Context, setting.Caller, R) (T, error), r R,
 ) (T, error) {
 	return askPlacement(ctx, s, func(ctx context.Context, _ PlacementAdmin) (T, error) { return method(ctx, s.caller(ctx), r) })
+}
+
+// noteSnapshotWithin keeps a snapshot without quorum from waiting for the placement group.
+const noteSnapshotWithin = time.Second
+
+// NoteSnapshot records for status that a snapshot of the whole cluster was sent. Its client may have hung up since.
+func (s *Service) NoteSnapshot(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), noteSnapshotWithin)
+	defer cancel()
+	now := s.deps.Wall.Now().UTC().Format(time.RFC3339)
+	_ = s.deps.Placement.PutSetting(ctx, setting.LastSnapshot, []byte(now)) // status then shows the previous one
 }
 
 // BalanceSet implements pontoonpb.AdminServer.

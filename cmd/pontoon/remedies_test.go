@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cmdtest"
 )
 
@@ -102,4 +103,19 @@ func TestRetentionForTenants(t *testing.T) {
 	if code != 2 || !strings.Contains(said.String(), `invalid duration "soon"`) {
 		t.Errorf("got code %d and %q", code, said.String())
 	}
+}
+
+// TestOperatorSeesLastBackup: an operator may not list the schedules, so status must show them.
+func TestOperatorSeesLastBackup(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "", func(h tenantHost) {
+		h.must(h.cli.UserAdd(t.Context(), "oncall", "pw"))
+		h.must(h.cli.UserGrantRole(t.Context(), "oncall", auth.OperatorRole))
+		h.run(0, "backup create $DIR", "")
+		oncall := h.as("oncall")
+		oncall.run(0, "cluster status", "History    retention off")
+		oncall.run(0, "cluster status", "ago, of revision")
+		oncall.run(0, "cluster status -o json", `"lastBackup": ".*ago, of revision`)
+		oncall.run(1, "cluster retention 1h --dry-run", "requires the root role")
+	})
 }

@@ -8,10 +8,14 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// Add adds problems and warnings to an overview, and corrects its verdict.
+// Add adds problems, warnings and advice to an overview, and corrects its verdict.
 func Add(out *pontoonpb.OverviewResponse, found ...*pontoonpb.Problem) {
 	var warnings []*pontoonpb.Problem
 	for _, p := range found {
+		if problem.IsAdvice(p) {
+			out.Advice = append(out.Advice, p)
+			continue
+		}
 		if problem.IsWarning(p) {
 			warnings = append(warnings, p)
 			continue

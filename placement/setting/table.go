@@ -33,6 +33,7 @@ const (
 	// StoppedSchedulePrefix differs from SchedulePrefix, so that earlier releases do not run the schedule.
 	StoppedSchedulePrefix = "backup/stopped/"
 	BackupRequestPrefix   = "backup/request/"
+	LastSnapshot          = "backup/snapshot"
 )
 
 // Published is the value of KubernetesMembers.
@@ -101,6 +102,7 @@ var Records = []*Record{
 	{SchedulePrefix, "the backup schedule of a location; a restore stops it", Root, Root, InAllCopies, checkSchedule, nil},
 	{StoppedSchedulePrefix, "a schedule that a restore has stopped", Root, Root, InAllCopies, nil, nil},
 	{"backup/secret", "the secret that seals manifests", Nobody, Root, InForcedCopy, nil, nil},
+	{LastSnapshot, "when a snapshot of the whole cluster was last sent", Root, Root, InForcedCopy, nil, nil},
 	{"backup/", "the requests, progress and chains of backups", Root, Root, InForcedCopy, nil, nil},
 	{gate.SettingPrefix, "the closed prefixes and the minimum revision of adoptions", Root, Root, InBackups, gate.CheckSetting, nil},
 

@@ -5,7 +5,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/compactor"
+	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/placement/setting"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // The values of AutoCompaction.Mode.
@@ -63,4 +65,14 @@ func newCompactor(n *Node) *compactor.Compactor {
 	return compactor.New(compactor.Config{
 		Flags: n.cfg.AutoCompaction.policy(), Node: n.id.Node, Placement: n.client, Store: n.data, Logger: n.log,
 	})
+}
+
+// noteCompaction is called at the start, and for each compaction of which the node learns.
+func (f *frontend) noteCompaction(ids.Revision) { f.compactedAt.Store(new(f.n.wall.Own())) }
+
+func (f *frontend) upkeep(now time.Time) overview.Upkeep {
+	return overview.Upkeep{
+		Now: now, Uncompacted: f.n.wall.Own().Sub(*f.compactedAt.Load()),
+		RevisionAt: func(t time.Time) ids.Revision { return f.pieces.keeper.MomentAt(t).Revision },
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"net/http/pprof"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/api"
@@ -66,9 +67,10 @@ type frontend struct {
 	wg        sync.WaitGroup // goroutines that serve a listener
 	lns       []net.Listener
 
-	learning  learning
-	recovery  *recovery.Service
-	compactor *compactor.Compactor
+	learning    learning
+	recovery    *recovery.Service
+	compactor   *compactor.Compactor
+	compactedAt atomic.Pointer[time.Time] // by this node's own clock; see noteCompaction
 }
 
 // openFrontend creates the client-facing services in dependency order, and registers their handlers for other nodes.
@@ -132,6 +134,8 @@ func (n *Node) openFrontend() (err error) {
 		return err
 	}
 	n.frontend = f
+	f.noteCompaction(0)
+	n.client.OnFloor(f.noteCompaction)
 	n.client.OnFloor(f.client.NoteCompacted)
 	n.client.OnFloor(f.hub.FloorRaised)
 	n.users.Replaced = f.hub.PermissionsChanged

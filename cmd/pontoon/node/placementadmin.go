@@ -99,7 +99,10 @@ func leaderOf(n *Node, id ids.RangeID) ids.NodeID {
 	return s.Leader
 }
 
-// addSettings adds invalid settings, and the state and problems of backups, to placement's overview.
+// DevToken is the token of the clusters of pontoon dev. They get no advice on compaction and backups.
+const DevToken = "pontoon-dev"
+
+// addSettings adds invalid settings, the state and problems of backups, and the advice on upkeep to placement's overview.
 func (s placementAdmin) addSettings(ctx context.Context, out *pontoonpb.OverviewResponse) {
 	settings, err := s.n.client.StaleSettings(ctx)
 	if err != nil {
@@ -111,4 +114,8 @@ func (s placementAdmin) addSettings(ctx context.Context, out *pontoonpb.Overview
 	overview.Add(out, job.Problems(targets, now)...)
 	overview.Add(out, slices.Concat(job.Misdated(targets, now), job.StoppedProblems(settings))...)
 	out.Backups = job.Overview(targets, now)
+	overview.CompleteBackups(out.Backups, settings, now)
+	if s.n.cfg.InitialClusterToken != DevToken {
+		overview.Add(out, s.n.frontend.upkeep(now).Advice(out)...)
+	}
 }

@@ -253,6 +253,12 @@ var (
 	LowFactor = declare("low-replication-factor", Advice,
 		"A higher [replication factor](rebalancing.md#how-many-replicas) would tolerate more failures",
 		"run `pontoon balance settings replicas=auto`")
+	HistoryGrows = declare("history-grows", Advice,
+		"History takes most of the space, no [retention](maintenance.md#compaction) is set, and nobody has compacted for a day",
+		"set a retention, as with `pontoon cluster retention 1h`"+root)
+	NoBackup = declare("no-recent-backup", Advice,
+		"The cluster has data, but has made no [backup](point-in-time-recovery.md) or snapshot for a week",
+		"schedule backups with `pontoon backup schedule LOCATION`"+root)
 	ZoneUnlabeled = declare("preferred-zone-unusable", Advice,
 		"No node of the [preferred zone](rebalancing.md#a-preferred-zone) can host the sequencer",
 		"start nodes with this label, or change it with `pontoon balance settings preferredZone=`")

@@ -75,6 +75,12 @@ func Rank(kind string) int {
 	return len(table)
 }
 
+// IsAdvice reports whether a finding is about the configuration.
+func IsAdvice(p *pontoonpb.Problem) bool {
+	i := Rank(p.Kind)
+	return i < len(table) && table[i].Severity == Advice
+}
+
 // IsWarning reports whether a finding leaves the cluster healthy.
 func IsWarning(p *pontoonpb.Problem) bool {
 	i := Rank(p.Kind)

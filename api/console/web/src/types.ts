@@ -75,6 +75,8 @@ export interface BackupLocation {
 
 export interface BackupOverview {
   locations?: BackupLocation[]
+  last_snapshot_unix_ms?: string
+  text?: string
 }
 
 export interface BalanceHistory {
@@ -110,6 +112,16 @@ export interface Coming {
   in_ms?: string
   takes_ms?: string
   node?: string
+}
+
+export interface CompactionOverview {
+  period_ms?: string
+  revisions?: string
+  from_flags?: boolean
+  compact_revision?: string
+  history_bytes?: string
+  total_bytes?: string
+  text?: string
 }
 
 export interface Descriptor {
@@ -379,6 +391,7 @@ export interface OverviewResponse {
   replication_factor?: number
   history?: RateSample[]
   backups?: BackupOverview
+  compaction?: CompactionOverview
   warnings?: Problem[]
   keys_hidden?: boolean
   operator?: boolean

@@ -34,11 +34,11 @@ func newClusterStatusCommand() *cobra.Command {
 		Use:   "status",
 		Short: "Show cluster health, fault tolerance, disk usage and throughput",
 		Long: `Show current problems and their remedies, upcoming automatic actions, rebalancing progress, the node and
-zone failures tolerated, disk usage, throughput and latency.
+zone failures tolerated, disk usage, the history, the last backup, throughput and latency.
 
 The exit code is 3 if there is a problem: for example, a node is unreachable or drained, a range is leaderless or
 under-replicated, the cluster cannot tolerate another failure, or an alarm is active. Warnings, such as a disk
-that is at least 85% full or a zone whose loss would cost quorum, do not affect the exit code.`,
+that is at least 85% full or a zone whose loss would cost quorum, do not affect the exit code, and neither does advice.`,
 		Example:           "  pontoon cluster status\n  pontoon cluster status --watch\n  pontoon cluster status -o json",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -80,6 +80,7 @@ type clusterView struct {
 	// FullSeconds is the time until the first disk is full. It is absent unless that is soon.
 	FullSeconds int64             `json:"fullInSeconds,omitempty"`
 	History     *retentionView    `json:"history,omitempty"`
+	Backup      string            `json:"lastBackup,omitempty"`
 	Speed       string            `json:"speed,omitempty"`
 	Leaders     *leadersView      `json:"leaders,omitempty"`
 	FatalPairs  *pairsView        `json:"fatalPairs,omitempty"`
@@ -155,7 +156,7 @@ func newClusterView(a *cli.Conn, o *pontoonpb.OverviewResponse) *clusterView {
 		Jobs: runningJobs(o.Jobs), Paused: []string{}, Problems: []string{},
 		Disks: o.Fills, FullSeconds: o.FullInSeconds, Speed: o.Speed, Versions: map[string]string{},
 		Missing: o.Errors, Domains: newDomainViews(o.FaultTolerance), Rebalancing: newRebalancingView(o.Rebalancing),
-		ByRule: newRuleToleranceViews(o.FaultTolerance), History: newRetentionView(o.Compaction), source: o,
+		ByRule: newRuleToleranceViews(o.FaultTolerance), History: newRetentionView(o.Compaction), Backup: o.Backups.GetText(), source: o,
 	}
 	if o.NodePairs > 0 {
 		v.FatalPairs = &pairsView{o.FatalPairs, o.NodePairs, float64(o.FatalPairs) / float64(o.NodePairs)}
@@ -241,6 +242,9 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 	p.entry("Disks", v.Disks)
 	if v.History != nil {
 		p.entry("History", v.History.Text)
+	}
+	if v.Backup != "" {
+		p.entry("Backup", v.Backup)
 	}
 	p.entry("Clients", v.Speed)
 	p.entry("Alarms", cli.OrNone(strings.Join(v.Alarms, ", ")))
