@@ -53,12 +53,12 @@ func (s *Service) BackupStatus(ctx context.Context, _ setting.Caller, r *pontoon
 	switch st := &t.Status; {
 	case t.Request == nil || r.Id == 0:
 		return nil, refuse(codes.NotFound, "no such backup was started at %s", r.Location)
-	case st.Request == r.Id && st.RequestError+st.Error != "": // earlier releases set only Error
-		resp.State, resp.Text = pontoonpb.BackupStatusResponse_FAILED, cmp.Or(st.RequestError, st.Error)
+	case st.Request == r.Id && st.RequestError != "":
+		resp.State, resp.Text = pontoonpb.BackupStatusResponse_FAILED, st.RequestError
 	case st.Request == r.Id:
-		last := &st.Last
+		last := cmp.Or(st.RequestResult, st.Last)
 		resp = &pontoonpb.BackupStatusResponse{
-			State: pontoonpb.BackupStatusResponse_DONE, Text: resultText(last), Warnings: s.lossWarnings(t),
+			State: pontoonpb.BackupStatusResponse_DONE, Text: resultText(&last), Warnings: s.lossWarnings(t),
 			Revision: int64(last.Revision), BaseRevision: int64(last.Base), Bytes: last.Bytes,
 			Pieces: int64(last.Ranges), DonePieces: int64(last.Ranges),
 		}

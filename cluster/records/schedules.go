@@ -107,18 +107,19 @@ func (c *scheduleChange) edited(aliases []*job.Target) (*job.Schedule, error) {
 	return &s, s.Check()
 }
 
-// checkStaysEncrypted keeps a new schedule from writing unencrypted backups by omission, after encrypted ones to its location
-// or by the original of a restored cluster.
-func checkStaysEncrypted(s *job.Schedule, aliases, stopped []*job.Target) error {
+// checkStaysEncrypted keeps a new schedule from writing unencrypted backups by omission: after encrypted ones to its location,
+// by the original of a restored cluster, or by the schedule whose name it takes.
+func checkStaysEncrypted(s *job.Schedule, aliases, stopped, scheduled []*job.Target) error {
 	if len(s.Recipients) > 0 || s.Plaintext || len(job.Scheduled(aliases)) > 0 {
 		return nil
 	}
 	if len(aliases) > 0 && aliases[0].Status.Last.Encrypted {
 		return errors.New("the last backup to this location is encrypted: pass --recipient, or --no-encryption to turn encryption off")
 	}
-	for _, t := range stopped {
+	moved := slices.DeleteFunc(scheduled, func(t *job.Target) bool { return s.Name == "" || t.Schedule.Name != s.Name })
+	for _, t := range slices.Concat(stopped, moved) {
 		if recipients := t.Schedule.Recipients; len(recipients) > 0 {
-			return fmt.Errorf("the stopped schedule for %s is encrypted: pass --recipient %s, "+
+			return fmt.Errorf("the previous schedule, for %s, is encrypted: pass --recipient %s, "+
 				"or --no-encryption to turn encryption off", t.Location, strings.Join(recipients, " --recipient "))
 		}
 	}
@@ -131,8 +132,9 @@ const ownerTimeout = 3 * time.Second
 // vetSchedule rejects a schedule that would end encryption by omission, or whose location belongs to another cluster. It warns
 // if it cannot tell the owner.
 func (s *Service) vetSchedule(ctx context.Context, d *draft, location string, schedule *job.Schedule) error {
-	aliases := job.Aliases(job.Targets(d.before), location)
-	if err := checkStaysEncrypted(schedule, aliases, job.Stopped(d.before)); err != nil {
+	all := job.Targets(d.before)
+	aliases := job.Aliases(all, location)
+	if err := checkStaysEncrypted(schedule, aliases, job.Stopped(d.before), job.Scheduled(all)); err != nil {
 		return setting.Invalid(err)
 	}
 	if len(aliases) > 0 {

@@ -84,6 +84,7 @@ func (a *attempt) run(ctx context.Context) {
 	}
 	if a.request != nil {
 		st.Request, st.RequestError = a.request.ID, st.Error
+		st.RequestResult = result
 	}
 	a.record(ctx, st)
 	if s := a.target.Schedule; err == nil && s != nil && s.Keep > 0 && walltime.Elapsed(st.Pruned, a.k.now(), pruneEvery) {

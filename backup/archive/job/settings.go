@@ -102,8 +102,10 @@ type Status struct {
 	Last     Result       `json:"last"`            // the last success
 	LastFull time.Time    `json:"lastFull"`
 	Pruned   time.Time    `json:"pruned"`
-	// RequestError is the error of Request. Unlike Error, it outlasts later scheduled backups.
-	RequestError string `json:"requestError,omitempty"`
+	// RequestError and RequestResult are the outcome of Request. Unlike Error and Last, they outlast later scheduled backups.
+	// 0.9.0 does not store the result.
+	RequestError  string `json:"requestError,omitempty"`
+	RequestResult Result `json:"requestResult,omitzero"`
 	// Advanced is when the running backup last finished a range.
 	Advanced time.Time `json:"advanced,omitzero"`
 	// PruneError is the error of the last attempt to remove old backups.
