@@ -12,7 +12,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -25,6 +27,13 @@ type authServer struct {
 	svc *Services
 }
 
+// The response headers in which AuthStatus tells a client who it is, in base64. The console cannot find that out otherwise:
+// its user may come from a certificate or a token, and it needs the namespace to make sense of the full keys in roles.
+const (
+	userHeader      = "pontoon-user"
+	namespaceHeader = "pontoon-namespace"
+)
+
 // AuthStatus implements etcdserverpb.AuthServer.
 func (s *authServer) AuthStatus(
 	ctx context.Context, _ *pb.AuthStatusRequest,
@@ -32,6 +41,13 @@ func (s *authServer) AuthStatus(
 	c, err := s.copy(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if user := s.svc.guard.User(ctx); user != "" {
+		encode := base64.StdEncoding.EncodeToString
+		headers := metadata.Pairs(userHeader, encode([]byte(user)), namespaceHeader, encode(c.User(user).GetNamespace()))
+		if err := grpc.SetHeader(ctx, headers); err != nil {
+			return nil, err
+		}
 	}
 	return &pb.AuthStatusResponse{
 		Header: s.svc.header(), Enabled: c.Enabled(), AuthRevision: c.Revision(),
