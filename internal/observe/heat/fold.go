@@ -1,6 +1,7 @@
 package heat
 
 import (
+	"math"
 	"slices"
 	"strings"
 )
@@ -147,6 +148,9 @@ func reduce(b []Bucket, most int) []Bucket {
 	for len(b) > most {
 		for i := 1; i < len(b); i++ {
 			costs[i] = (weight[i-1] + weight[i] + 1e-9) * worth[i]
+		}
+		if weight[0] == 0 && weight[1] > 0 { // or the first requests would seem to be for the first key, and its range
+			costs[1] = math.Inf(1)
 		}
 		sorted = append(sorted[:0], costs[1:len(b)]...)
 		slices.Sort(sorted)

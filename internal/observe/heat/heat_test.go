@@ -405,3 +405,17 @@ func TestPrefix(t *testing.T) {
 		}
 	}
 }
+
+// The console links a row to the range of its start key, so a busy row must not begin at the first key of an idle keyspace.
+func TestReduceKeepsIdleStart(t *testing.T) {
+	for most := 1; most < 50; most++ {
+		buckets := []Bucket{{}}
+		for i := range 50 {
+			buckets = append(buckets, Bucket{Start: fmt.Sprintf("/orders/%02d", i), Counts: Counts{1}})
+		}
+		got := reduce(buckets, most)
+		if len(got) != most || most > 1 && got[1].Start != "/orders/00" {
+			t.Errorf("at most %d buckets: got %v", most, got)
+		}
+	}
+}
