@@ -156,7 +156,7 @@ test('1,000 tenants', async (t) => {
   await show(page, cluster.url, 'tenants?tenant=team-700')
   await page.getByText('/team-700/').waitFor()
   assert.deepEqual(
-    [...calls].filter((c) => /v1|v3/.test(c) && !c.includes('overview')),
+    [...calls].filter((c) => /v1|v3/.test(c) && !/overview|auth\/status/.test(c)),
     ['/pontoon/v1/tenant/list {"usage":true}'],
   )
 

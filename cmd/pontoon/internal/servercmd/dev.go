@@ -1,6 +1,7 @@
 package servercmd
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -17,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -32,6 +34,7 @@ type devOptions struct {
 	clientPort uint16
 	splits     [][]byte
 	compaction node.AutoCompaction
+	audit      audit.Level
 	log        logOptions
 }
 
@@ -42,6 +45,9 @@ const devReadyTimeout = 30 * time.Second
 // devPeerOffset is the distance from a node's client port to its peer port. It makes the first one 12380, as in etcd's
 // local cluster.
 const devPeerOffset = 10001
+
+// auditUsage describes --audit, which pontoon server has too.
+const auditUsage = "audit log level: off, changes (administrative changes and denied requests), or writes (also all writes)"
 
 func newDevCommand() *cobra.Command {
 	o := &devOptions{}
@@ -73,6 +79,7 @@ how to connect, and how to add a node. That needs no token, even with auth enabl
 		"(0: any free ports)")
 	fs.Var(devSplitsValue{splitsValue{&o.splits}}, "splits",
 		"number of initial ranges, half of them for keys that start with /, or comma-separated keys to split at")
+	fs.StringVar((*string)(&o.audit), "audit", string(audit.Changes), auditUsage)
 	compaction.register(fs)
 	o.log.register(fs)
 	o.log.level, o.log.format = "warn", "console"
@@ -253,6 +260,7 @@ func devNode(o *devOptions, dir string, i int, layout *devLayout) (node.Config, 
 	cfg.DataDir = filepath.Join(dir, cfg.Name)
 	cfg.InitialClusterToken = "pontoon-dev"
 	cfg.JoinWithoutToken = true
+	cfg.Audit = cmp.Or(o.audit, cfg.Audit)
 	cfg.AutoCompaction = o.compaction
 	// The nodes run on one machine, so each gets its share of the resources of one node.
 	cfg.CacheBytes /= int64(o.nodes)

@@ -11,8 +11,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cmdtest"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -118,9 +120,14 @@ func TestDevTemporaryData(t *testing.T) {
 		t.Skip("whole clusters; not with -short")
 	}
 	t.Setenv("TMPDIR", t.TempDir())
-	r := startDev(t, &devOptions{nodes: 1})
-	if _, err := r.Client(t).Put(t.Context(), "k", "v"); err != nil {
+	r := startDev(t, &devOptions{nodes: 1, audit: audit.Writes})
+	client := r.Client(t)
+	if _, err := client.Put(t.Context(), "k", "v"); err != nil {
 		t.Error(err)
+	}
+	records, err := pontoonpb.NewAdminClient(client.ActiveConnection()).Audit(t.Context(), &pontoonpb.AuditRequest{Method: "Put"})
+	if len(records.GetLines()) != 1 {
+		t.Errorf("with --audit writes, got %q, %v; want the record of the put", records.GetLines(), err)
 	}
 	r.Stop(t)
 	if left, err := os.ReadDir(os.Getenv("TMPDIR")); err != nil || len(left) > 0 {

@@ -243,8 +243,7 @@ func (o *serverOptions) monitorFlags(fs *pflag.FlagSet) {
 		"metrics detail: basic, or extensive to add the grpc_server_handling_seconds histogram")
 	fs.DurationVar(&c.SlowRequest, "warning-unary-request-duration", c.SlowRequest, "log a warning for requests that take "+
 		"longer than this")
-	fs.StringVar((*string)(&c.Audit), "audit", string(c.Audit),
-		"audit log level: off, changes (administrative changes and denied requests), or writes (also all writes)")
+	fs.StringVar((*string)(&c.Audit), "audit", string(c.Audit), auditUsage)
 	fs.Var(cli.ListValue{To: &c.AuditReads}, "audit-reads", "comma-separated key prefixes whose reads and watches are also audited")
 	fs.BoolVar(&o.auditStdout, "audit-stdout", false, "also write audit records to stdout, for a log collector")
 	fs.BoolVar(&c.Pprof, "enable-pprof", false, "serve /debug/pprof/ on the client URLs")
