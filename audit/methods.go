@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc"
 )
 
-// methods returns the methods that a line can have, sorted. Reads are among them, because a denied call is
+// Methods returns the methods that a line can have, sorted. Reads are among them, because a denied call is
 // always recorded.
-func methods() []string {
+func Methods() []string {
 	all := append(slices.Collect(maps.Keys(levels)), MemberJoin, MemberConnect, NodeStart)
 	for _, d := range []*grpc.ServiceDesc{
 		&pb.KV_ServiceDesc, &pb.Watch_ServiceDesc, &pb.Lease_ServiceDesc, &pb.Cluster_ServiceDesc,
@@ -42,7 +42,7 @@ func CheckOp(op string) error {
 // CheckMethod returns an error that lists the methods if a query for name could never match. Without it, a
 // typo would look like proof that nothing has happened.
 func CheckMethod(name string) error {
-	all := methods()
+	all := Methods()
 	if slices.ContainsFunc(all, func(m string) bool { return hasName(m, name) }) {
 		return nil
 	}

@@ -17,6 +17,8 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+
+	"github.com/pontoon-kv/pontoon/audit"
 )
 
 // Path is where the console is served.
@@ -33,8 +35,6 @@ const policy = "default-src 'none'; script-src 'self'; style-src 'self'; connect
 
 // Session is what the pages have to know of the program that serves them.
 type Session struct {
-	// User is the cluster's user that all requests have, if the program adds one.
-	User string `json:"user,omitempty"`
 	// ReadOnly says that changes are refused, so the pages do not offer any.
 	ReadOnly bool `json:"readOnly,omitempty"`
 }
@@ -62,7 +62,10 @@ var built = sync.OnceValues(func() (map[string]*file, error) {
 
 // Handler serves the console at Path.
 func Handler(s Session) (http.Handler, error) {
-	text, err := json.Marshal(s)
+	text, err := json.Marshal(struct {
+		Session
+		AuditMethods []string `json:"auditMethods"` // the choices of the audit log's filter
+	}{s, audit.Methods()})
 	if err != nil {
 		return nil, err
 	}

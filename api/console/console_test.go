@@ -65,7 +65,7 @@ func body(t *testing.T, r io.Reader) string {
 }
 
 func TestFiles(t *testing.T) {
-	h, err := Handler(Session{User: "root", ReadOnly: true})
+	h, err := Handler(Session{ReadOnly: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +90,8 @@ func TestFiles(t *testing.T) {
 			t.Errorf("%s lacks headers: %v", path, r.Header)
 		}
 	}
-	if got := body(t, get(t, h, "GET", Path+"session.json").Body); got != `{"user":"root","readOnly":true}` {
+	got := body(t, get(t, h, "GET", Path+"session.json").Body)
+	if !strings.HasPrefix(got, `{"readOnly":true,"auditMethods":[`) || !strings.Contains(got, `"KV/Put"`) {
 		t.Errorf("session: %s", got)
 	}
 	if r := get(t, h, "POST", Path); r.StatusCode != http.StatusMethodNotAllowed {

@@ -63,11 +63,16 @@ export async function open(browser, { width = 1280, height = 800, scheme = 'ligh
 export async function logIn(browser, url, user, options = {}) {
   const page = await open(browser, options)
   await page.goto(`${url}/console/`)
+  await enter(page, user)
+  return page
+}
+
+/** Fills in the login form. */
+export async function enter(page, user) {
   await page.getByLabel('User').fill(user)
   await page.getByLabel('Password').fill('pass')
   await page.getByRole('button', { name: 'Log in' }).click()
   await page.getByRole('button', { name: 'log out' }).waitFor()
-  return page
 }
 
 /** Moves the pointer to an element through everything in between, as a hand does, and clicks it. */

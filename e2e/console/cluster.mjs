@@ -33,12 +33,12 @@ async function ports(n) {
   return found
 }
 
-/** Makes a certificate, and returns the flags for it. Chromium does not support the curve of those from --auto-tls. */
-async function selfSigned(dir) {
-  const [cert, key] = [join(dir, 'server.crt'), join(dir, 'server.key')]
-  const subject = ['-subj', '/CN=pontoon', '-addext', 'subjectAltName=IP:127.0.0.1']
+/** Makes a certificate, and returns its files. Chromium does not support the curve of those from --auto-tls. */
+export async function selfSigned(dir, name) {
+  const [cert, key] = [join(dir, `${name}.crt`), join(dir, `${name}.key`)]
+  const subject = ['-subj', `/CN=${name}`, '-addext', 'subjectAltName=IP:127.0.0.1']
   await run('openssl', ['req', '-x509', '-newkey', 'rsa:2048', '-nodes', ...subject, '-out', cert, '-keyout', key])
-  return ['--cert-file', cert, '--key-file', key]
+  return { cert, key }
 }
 
 export const b64 = (text) => Buffer.from(text).toString('base64')
@@ -53,12 +53,15 @@ export async function until(what, find, within = 60_000) {
 }
 
 export class Cluster {
+  consoles = []
+
   /** Starts nodes with these names, and waits until all are ready. With `tls`, each also has a `secureUrl`. */
   static async start({ names = ['n1', 'n2', 'n3'], flags = [], each = () => [], tls = false } = {}) {
     const c = new Cluster()
     c.bin = await binary()
     c.dir = await mkdtemp(join(tmpdir(), 'pontoon-console-'))
-    const certificate = tls ? await selfSigned(c.dir) : []
+    c.tls = tls && (await selfSigned(c.dir, 'server'))
+    const certificate = tls ? ['--cert-file', c.tls.cert, '--key-file', c.tls.key] : []
     const free = await ports(3 * names.length)
     const members = names.map((name, i) => `${name}=http://127.0.0.1:${free[2 * i + 1]}`).join(',')
     c.nodes = names.map((name, i) => {
@@ -139,12 +142,51 @@ export class Cluster {
     return JSON.parse(await this.run(...args, '-o', 'json'))
   }
 
+  /** Runs `pontoon console`, and returns the address that it prints. */
+  async console(flags, endpoint = this.url) {
+    const p = spawn(this.bin, ['console', '--endpoints', endpoint, ...flags], { stdio: ['ignore', 'pipe', 'inherit'] })
+    this.consoles.push({ process: p, ended: once(p, 'exit') })
+    let out = ''
+    for await (const part of p.stdout.iterator({ destroyOnReturn: false })) {
+      out += part
+      const url = /http:\S+/.exec(out)?.[0]
+      if (url) return url
+    }
+    throw new Error(`no address: ${out}`)
+  }
+
+  /** Adds a user whose password is "pass". Permissions are [key, end] to read, and make a role of the user's name. */
+  async addUser(user, ...grants) {
+    await this.call('v3/auth/user/add', { name: user, password: 'pass' })
+    const permissions = grants.filter(Array.isArray)
+    if (permissions.length > 0) await this.call('v3/auth/role/add', { name: user })
+    for (const [key, end = ''] of permissions)
+      await this.call('v3/auth/role/grant', { name: user, perm: { key: b64(key), range_end: b64(end) } })
+    for (const role of new Set(grants.map((g) => (Array.isArray(g) ? user : g))))
+      await this.call('v3/auth/user/grant', { user, role })
+  }
+
+  async tokenOf(name) {
+    return (await this.call('v3/auth/authenticate', { name, password: 'pass' })).token
+  }
+
+  /** Adds root, enables auth, and makes further calls as root. */
+  async enableAuth() {
+    await this.addUser('root', 'root')
+    await this.call('v3/auth/enable')
+    this.token = await this.tokenOf('root')
+  }
+
   async kill(node) {
     node.process.kill('SIGKILL')
     await node.ended
   }
 
   async stop() {
+    for (const { process, ended } of this.consoles) {
+      process.kill('SIGINT')
+      await ended
+    }
     await Promise.all(this.nodes.map((n) => n.process.exitCode === null && n.process.signalCode === null && this.kill(n)))
     await rm(this.dir, { recursive: true, force: true })
   }

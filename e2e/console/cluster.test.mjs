@@ -147,7 +147,7 @@ test('a key has its history, over the time when it did not exist', async () => {
   await page.getByRole('link', { name: 'diff' }).click()
   await settled(page)
   assert.equal((await page.locator('.diff').textContent()).trim(), 'three\n+ and more')
-  await history.getByRole('link').last().click()
+  await history.locator('a.num').last().click()
   await page.locator('.value pre').getByText('one').waitFor()
   assert.deepEqual(page.faults, [])
 })
@@ -158,7 +158,7 @@ test('secrets are read only when asked for', async () => {
   const listen = async (r) => r.url().includes('/v3/kv/range') && bodies.push(await r.text())
   page.on('response', listen)
   await show(page, cluster.url, 'keys?prefix=/registry/secrets/default/&key=/registry/secrets/default/token')
-  await page.getByText('This value is a Kubernetes secret.').waitFor()
+  await page.getByText('This value may be a secret.').waitFor()
   assert.ok(bodies.length > 0 && bodies.every((b) => !b.includes(b64('hunter2'))), 'the value was sent')
   await page.getByRole('button', { name: 'Reveal' }).click()
   await page.locator('.value pre').getByText('hunter2').waitFor()
@@ -222,10 +222,10 @@ test('the audit log is filtered by method and prefix', async () => {
   const methods = async () => [...new Set((await cells('Audit log')).map((r) => r[2]))]
   assert.ok((await methods()).length > 1)
   for (const [method, prefix, want] of [
-    ['BalanceSet', '', 'Admin/BalanceSet'],
+    ['Admin/BalanceSet', '', 'Admin/BalanceSet'],
     ['', '/keyboard', 'Admin/RangeSplit'],
   ]) {
-    await page.getByLabel('Method').fill(method)
+    await page.getByLabel('Method').selectOption(method)
     await page.getByLabel('Key prefix').fill(prefix)
     await page.getByRole('button', { name: 'Filter' }).click()
     await settled(page)

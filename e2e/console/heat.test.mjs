@@ -74,6 +74,14 @@ test('the busiest prefixes are those of the command', async () => {
   await check(page, 'heat')
 })
 
+test('the top row leads to the range that has its load', async () => {
+  await page.locator('.heatmap canvas').click({ position: { x: 1200, y: 1 } })
+  const readout = page.locator('.readout')
+  await readout.getByRole('link', { name: `range ${await rangeOf('/orders/hot/')}`, exact: true }).waitFor()
+  await readout.getByText('split here').waitFor()
+  await press(button(page, 'clear selection'))
+})
+
 test('a selection stays while the pointer moves and the rows change, and leads to a split at its key', async () => {
   const readout = page.locator('.readout')
   const map = await page.locator('.heatmap canvas').boundingBox()

@@ -67,11 +67,12 @@ test('a pinned leader leaves the plan at rest, and canceling its pin is confirme
   await press(button(page, 'transfer leader'))
   await page.getByLabel('New leader').selectOption(to)
   await press(button(page, 'Transfer'))
-  await dialog.getByText('It is pinned').waitFor()
+  await dialog.getByText(/^The leadership of range \d+ was transferred to n\d\. It is pinned/).waitFor()
   await page.waitForTimeout(15_000) // the planner leaves any new leader alone for 10 s
   await show(page, cluster.url, 'plan')
   await page.getByText('At rest since').waitFor()
   await page.getByText('No steps are pending.').waitFor()
+  await page.getByRole('row', { name: /transferred leadership.* operator/ }).waitFor()
 
   await press(button(page, 'cancel'))
   await press(button(page, 'Cancel job'))
@@ -122,4 +123,6 @@ test('a removal promises no replica that cannot be rebuilt, and its result stays
   await review(page, 'removed')
   await press(button(page, 'Close'))
   await page.getByRole('link', { name: 'n3' }).waitFor({ state: 'detached' })
+  await show(page, cluster.url, 'heat')
+  assert.deepEqual(await page.getByLabel('Node', { exact: true }).locator('option').allTextContents(), ['all nodes', 'n1', 'n2'])
 })

@@ -1,53 +1,23 @@
 // `pontoon console`, with users and a password.
 import assert from 'node:assert/strict'
-import { spawn } from 'node:child_process'
-import { once } from 'node:events'
 import { after, before, test } from 'node:test'
 import { check, launch, open, settled } from './browser.mjs'
 import { Cluster } from './cluster.mjs'
 
 let cluster
 let browser
-const started = []
 before(async () => {
   cluster = await Cluster.start({ names: ['n1'], flags: ['--enable-console=false'] })
   await cluster.put('/app/a', 'value')
-  for (const [path, body] of [
-    ['user/add', { name: 'root', password: 'pass' }],
-    ['role/add', { name: 'root' }],
-    ['user/grant', { user: 'root', role: 'root' }],
-    ['enable', {}],
-  ]) {
-    await cluster.call(`v3/auth/${path}`, body)
-  }
+  await cluster.enableAuth()
   browser = await launch()
 })
 after(async () => {
-  for (const p of started) {
-    p.kill('SIGINT')
-    await once(p, 'exit')
-  }
   await browser?.close()
   await cluster?.stop()
 })
 
-/** Runs `pontoon console` and returns the address that it prints. */
-async function serve(...flags) {
-  const p = spawn(cluster.bin, ['console', '--endpoints', cluster.url.slice(7), ...flags], {
-    stdio: ['ignore', 'pipe', 'inherit'],
-  })
-  started.push(p)
-  let out = ''
-  for await (const part of p.stdout) {
-    out += part
-    const url = /http:\S+/.exec(out)?.[0]
-    if (url) {
-      p.stdout.resume()
-      return url
-    }
-  }
-  throw new Error(`no address: ${out}`)
-}
+const serve = (...flags) => cluster.console(flags)
 
 test('the key in the address is changed for a cookie', async () => {
   const url = await serve('--user', 'root:pass')

@@ -13,9 +13,7 @@ let page
 before(async () => {
   cluster = await Cluster.start({ names: ['n1'], flags: ['--bcrypt-cost', '4', '--auto-compaction-retention', '1h'] })
   source = await Cluster.start({ names: ['old'] })
-  await addUser('root', 'root')
-  await cluster.call('v3/auth/enable')
-  cluster.token = await tokenOf('root')
+  await cluster.enableAuth()
   browser = await launch()
   page = await logIn(browser, cluster.url, 'root')
   page.faults.length = 0 // the request before the login
@@ -27,12 +25,6 @@ after(async () => {
   await cluster?.stop()
 })
 
-async function addUser(user, role) {
-  await cluster.call('v3/auth/user/add', { name: user, password: 'pass' })
-  await cluster.call('v3/auth/user/grant', { user, role })
-}
-
-const tokenOf = async (name) => (await cluster.call('v3/auth/authenticate', { name, password: 'pass' })).token
 const create = (name, limits) => cluster.call('pontoon/v1/tenant/create', { name, password: 'pass', limits })
 const button = (name) => page.getByRole('button', { name, exact: true })
 const link = (name) => page.getByRole('link', { name, exact: true })
@@ -40,7 +32,7 @@ const cell = (name, head) => page.locator('tr', { has: button(name) }).locator(`
 const names = () => page.locator('[data-head="Tenant"]').allTextContents()
 
 async function fill(name, keys, leases = 0) {
-  const token = await tokenOf(name)
+  const token = await cluster.tokenOf(name)
   const value = b64('x'.repeat(2000))
   for (let i = 0; i < keys; i++) await cluster.call('v3/kv/put', { key: b64(`/app/${i}`), value }, cluster.url, token)
   for (let i = 0; i < leases; i++) await cluster.call('v3/lease/grant', { TTL: 3600 }, cluster.url, token)
@@ -100,22 +92,17 @@ test('a tenant is led to its keys, and not to the viewer role', async () => {
   }
   assert.deepEqual(await own.getByRole('navigation', { name: 'Main' }).getByRole('link').allTextContents(), ['Keys'])
   await review(own, 'tenant-denied')
-  await own.getByRole('link', { name: 'all your keys' }).click()
+  await own.getByRole('link', { name: 'your keys' }).click()
   await own.locator('.tree').getByText('/app/').waitFor()
   await own.context().close()
 })
 
-test('a user who may read part of a tenant gets no link to a full key', async () => {
-  await cluster.call('v3/auth/role/add', { name: 'app' })
-  await cluster.call('v3/auth/role/grant', { name: 'app', perm: { key: b64('/blue//app/'), range_end: b64('/blue//app0') } })
-  await addUser('ops', 'app')
+test('a user who may read part of a tenant begins there', async () => {
+  await cluster.addUser('ops', ['/blue//app/', '/blue//app0'])
   await cluster.call('pontoon/v1/namespace/set', { user: 'ops', prefix: b64('/blue/') })
   const own = await logIn(browser, cluster.url, 'ops')
-  await own.getByText('/blue//app/').waitFor()
-  assert.doesNotMatch(await own.locator('main').textContent(), /viewer/)
-  await own.getByLabel('Prefix').fill('/app/')
-  await own.keyboard.press('Enter')
   await own.locator('.tree').getByText('100').waitFor()
+  assert.equal(await own.getByLabel('Prefix').inputValue(), '/app/')
   await own.context().close()
 })
 

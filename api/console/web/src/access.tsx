@@ -1,128 +1,94 @@
-// Where users without a role for the cluster begin, and what they see in place of data that their roles do not permit.
+// Where users without the root role begin, and what they see in place of data that their roles do not permit.
 
 import { useEffect } from 'preact/hooks'
-import { admin, call, denied, rolesOf, session, user } from './api'
-import { fromBase64, keyText } from './bytes'
-import { isOperator, usePoll } from './data'
+import { admin, call, identity } from './api'
+import { type Bytes, compare, fromBase64, keyText, toBase64 } from './bytes'
+import { isOperator, keylessRoles, mayHaveKeys, usePoll } from './data'
+import { below, isPrefix, isSingleKey, type Permission, readableSpans, type Span, zero } from './grants'
 import { href, rootScreens, route } from './route'
-import type { KeysResponse } from './types'
+import type { KeyChild, KeysResponse, RangeResponse } from './types'
 
-interface Permission {
-  permType?: 'WRITE' | 'READWRITE'
-  key?: string
-  range_end?: string
-}
-
-/** A user's permissions to read. */
-async function readable(name: string, signal: AbortSignal): Promise<Permission[]> {
-  const roles = await rolesOf(name, signal)
-  const permissions = await Promise.all(
-    // A built-in role cannot be looked up, and has no keys.
-    roles.map((role) => call<{ perm?: Permission[] }>('v3/auth/role/get', { role }, signal).catch(() => ({ perm: [] }))),
+/** The keys that the user may read. Undefined: all of them, or only the cluster knows. */
+async function readable(signal: AbortSignal): Promise<Span[] | undefined> {
+  const me = identity.value
+  if (!me?.roles || me.roles.includes('root')) return undefined
+  const stored = me.roles.filter((role) => !keylessRoles.includes(role)) // a built-in role cannot be looked up
+  const roles = await Promise.all(stored.map((role) => call<{ perm?: Permission[] }>('v3/auth/role/get', { role }, signal)))
+  return readableSpans(
+    roles.flatMap((role) => role.perm ?? []),
+    me.namespace,
   )
-  return permissions.flatMap((r): Permission[] => r.perm ?? []).filter((p) => p.permType !== 'WRITE')
 }
 
-async function permitted(request: Promise<unknown>): Promise<boolean> {
-  try {
-    await request
-    return true
-  } catch (e) {
-    if ((e as Error).message === denied) return false
-    throw e
-  }
+/** Lists a page of the keys under a prefix. If the user may read only some of them, it lists those, and is `partial`. */
+export async function listKeys(
+  prefix: Bytes,
+  after: string | undefined,
+  limit: number,
+  signal: AbortSignal,
+): Promise<KeysResponse & { partial?: boolean }> {
+  const all = await readable(signal)
+  const spans = all && below(prefix, all)
+  if (!spans || spans.some((span) => isPrefix(span) && span.start.length === prefix.length))
+    return admin<KeysResponse>('keys', { prefix: toBase64(prefix), after, limit }, signal)
+  const first = fromBase64(after)
+  const found = await Promise.all(spans.map((span) => entriesOf(span, first, limit + 1, signal)))
+  const distinct = new Map(found.flat().map((child) => [`${child.key} ${child.directory}`, child]))
+  const children = [...distinct.values()]
+    .filter((child) => compare(fromBase64(child.key), first) >= 0)
+    .sort((a, b) => compare(fromBase64(a.key), fromBase64(b.key)))
+  return { children: children.slice(0, limit), next: children[limit]?.key, partial: true }
 }
 
-interface Access {
-  /** The user is known to belong to a tenant. */
-  tenant: boolean
-  keys: { text: string; to?: string }[]
+/** A permission for a prefix or a key is one entry. Any other has an entry for each of its keys, from `first` on. */
+async function entriesOf(span: Span, first: Bytes, limit: number, signal: AbortSignal): Promise<KeyChild[]> {
+  if (isPrefix(span)) return [{ key: toBase64(span.start), directory: true }]
+  if (isSingleKey(span)) return [{ key: toBase64(span.start) }]
+  const start = [span.start, first, zero].reduce((a, b) => (compare(a, b) > 0 ? a : b))
+  const isPast = compare(span.end, zero) > 0 && compare(start, span.end) >= 0
+  if (isPast) return []
+  const body = { key: toBase64(start), range_end: toBase64(span.end), keys_only: true, limit }
+  const { kvs = [] } = await call<RangeResponse>('v3/kv/range', body, signal)
+  return kvs.map(({ key }) => ({ key }))
 }
 
-/**
- * Finds the keys that a user can browse. Roles have full keys, but a tenant's requests omit its prefix, which only root can
- * look up. So a tenant is recognized by a read whose outcome differs from what its roles say.
- */
-async function accessOf(name: string | undefined, signal: AbortSignal): Promise<Access> {
-  const permissions = name ? await readable(name, signal) : []
-  const bounded = permissions.filter((p) => fromBase64(p.key).some((byte) => byte > 0))
-  if (await permitted(admin('keys', { limit: 1 }, signal)))
-    return { tenant: !!name && bounded.length === permissions.length, keys: [{ text: 'all your keys', to: href('keys') }] }
-  const key = bounded[0]?.key
-  const tenant = !!key && !(await permitted(call('v3/kv/range', { key, count_only: true }, signal)))
-  const keys = permissions.map((p) => {
-    const text = keyText(fromBase64(p.key))
-    return tenant ? { text } : { text, to: href('keys', p.range_end ? { prefix: text } : { prefix: text, key: text }) }
-  })
-  return { tenant, keys: [...new Map(keys.map((k) => [k.text, k])).values()].slice(0, 20) }
-}
-
-/**
- * The prefix at which a user's keys begin: the first that their roles grant. A tenant's requests omit its prefix, so it
- * finds nothing there, and begins at the top.
- */
-async function homePrefix(name: string | undefined, signal: AbortSignal): Promise<string> {
-  const permissions = name ? await readable(name, signal) : []
-  const prefix = permissions.find((p) => p.range_end)?.key
-  if (!prefix) return ''
-  const { children } = await admin<KeysResponse>('keys', { prefix, limit: 1 }, signal)
-  return children?.length ? keyText(fromBase64(prefix)) : ''
-}
-
-/** Leads to the user's keys. */
+/** Leads to the user's keys: to their prefix, if they have just one. */
 export function Home() {
-  const name = user.value?.name ?? session.value.user
-  const { data: prefix, at, error } = usePoll(`home ${name}`, (s) => homePrefix(name, s))
+  const { data: spans = [], at, error } = usePoll('home', readable)
   useEffect(() => {
-    if (at > 0 || error) location.replace(href('keys', { prefix }))
+    if (at === 0 && !error) return
+    const only = spans.length === 1 ? spans[0] : undefined
+    location.replace(href('keys', { prefix: only && isPrefix(only) ? keyText(only.start) : '' }))
   }, [at, error])
   return <p class="soft loading">Loading…</p>
 }
 
 export function Denied() {
   const { screen } = route.value
-  const name = user.value?.name ?? session.value.user
-  const access = usePoll(`access ${name}`, (s) => accessOf(name, s))
-  const { tenant, keys = [] } = access.data ?? {}
-  const checked = !!(access.data ?? access.error)
-  const rootOnly = rootScreens.includes(screen)
+  const { name, namespace } = identity.value ?? {}
   return (
     <section class="panel denied" aria-label="Permission denied">
       <h2>{name ? `User ${name}` : 'This user'} cannot view this</h2>
-      {screen === 'keys' && <p>Listing a prefix requires read permission on all of its keys.</p>}
-      {screen !== 'keys' && tenant && <p>This page is about the whole cluster. A tenant can view only its own keys.</p>}
-      {rootOnly && checked && !tenant && (
+      {screen === 'keys' ? (
+        <p>Your roles do not permit reading these keys.</p>
+      ) : namespace?.length ? (
+        <p>This page is about the whole cluster. A tenant can view only its own keys.</p>
+      ) : rootScreens.includes(screen) ? (
         <p>
           This page shows keys from the whole cluster, so it requires the root role{isOperator() ? '' : ' or pontoon:operator'}.
         </p>
-      )}
-      {screen !== 'keys' && !rootOnly && checked && !tenant && (
+      ) : (
         <>
-          <p>
-            This page requires the root role or the read-only role pontoon:viewer. Unless you belong to a tenant, an administrator
-            can grant it:
-          </p>
+          <p>This page requires the root role or the read-only role pontoon:viewer. An administrator can grant it:</p>
           <p>
             <code>etcdctl user grant-role {name ?? 'USER'} pontoon:viewer</code>
           </p>
         </>
       )}
-      {keys.length > 0 && (
-        <>
-          {keys[0]?.to ? (
-            <p>You can browse:</p>
-          ) : (
-            <p>
-              To browse these keys, enter them under <a href={href('keys')}>Keys</a> without your tenant's prefix:
-            </p>
-          )}
-          <ul>
-            {keys.map(({ text, to }) => {
-              const key = <bdi class="key">{text}</bdi>
-              return <li key={text}>{to ? <a href={to}>{key}</a> : key}</li>
-            })}
-          </ul>
-        </>
+      {mayHaveKeys() && (
+        <p>
+          You can browse <a href={href('keys')}>your keys</a>.
+        </p>
       )}
     </section>
   )

@@ -3,10 +3,6 @@
 
 export type Bytes = Uint8Array
 
-const visible = /^[\p{L}\p{M}\p{N}\p{P}\p{S} ]$/u
-const invisible = /[^\p{L}\p{M}\p{N}\p{P}\p{S} ]/gu
-const invisibleInText = /[^\p{L}\p{M}\p{N}\p{P}\p{S}\n\t ]/gu
-
 export function fromBase64(text: string | undefined): Bytes {
   const raw = atob(text ?? '')
   const out = new Uint8Array(raw.length)
@@ -85,34 +81,53 @@ function characterAt(b: Bytes, i: number): number {
 
 const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 
+const escapeAll = (text: string) => [...text].map((c) => escapeCode(c.codePointAt(0) as number)).join('')
+const escapeNonASCII = (text: string) => text.replace(/\P{ASCII}+/gu, escapeAll)
+
+// The letters, marks and symbols in the second part draw nothing.
+const invisible = /[^\p{L}\p{M}\p{N}\p{P}\p{S} ]|[\p{Default_Ignorable_Code_Point}\u2800]/gu
+const mixesAlphabets = (word: string) => /[a-z]/i.test(word) && /[\p{Script=Cyrillic}\p{Script=Greek}]/u.test(word)
+
+/**
+ * Escapes the characters of one line that cannot be seen, or that look like others: Cyrillic and Greek letters in a Latin
+ * word, and an accent that is stored apart from its letter. It keeps backslashes, so it suits text that has escapes already.
+ */
+export function clean(text: string): string {
+  if (!/[^ -~]/.test(text)) return text
+  return text
+    .replace(/\\[a-z\\]|\p{L}+/gu, (word) => (!word.startsWith('\\') && mixesAlphabets(word) ? escapeNonASCII(word) : word))
+    .replace(invisible, escapeAll)
+    .replace(/\p{ASCII}?\P{ASCII}+/gu, (run) => (run === run.normalize() ? run : escapeNonASCII(run)))
+}
+
 /** A key as text. A backslash is two, so that keyBytes gives the same key again. */
 export function keyText(key: Bytes): string {
   let out = ''
   for (let i = 0; i < key.length;) {
     const n = characterAt(key, i)
-    if (n === 0) {
-      out += `\\x${hex(key[i] as number, 2)}`
-      i++
-      continue
-    }
-    const c = decoder.decode(key.subarray(i, i + n))
-    out += c === '\\' ? '\\\\' : visible.test(c) ? c : escapeCode(c.codePointAt(0) as number)
-    i += n
+    out += n === 0 ? `\\x${hex(key[i] as number, 2)}` : decoder.decode(key.subarray(i, i + n)).replace('\\', '\\\\')
+    i += n || 1
   }
-  return out
+  return clean(out)
+}
+
+/** A value as text, with the escapes of keys. Line breaks stay, except for a final one, which could not be seen. */
+export function valueText(text: string): string {
+  const lines = text.replaceAll('\\', '\\\\').split(/\n(?!$)/)
+  return lines.map(clean).join('\n')
 }
 
 /** The key of a text with escapes. What is no escape stands for itself. */
 export function keyBytes(text: string): Bytes {
   const parts: Bytes[] = []
-  const escapes = /\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([abtnvfr\\]))/g
+  const escapes = /\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([abtnvfr\\"]))/g
   let at = 0
   for (const m of text.matchAll(escapes)) {
     parts.push(fromText(text.slice(at, m.index)))
     at = m.index + m[0].length
     if (m[1]) parts.push(Uint8Array.of(Number.parseInt(m[1], 16)))
-    else if (m[4])
-      parts.push(Uint8Array.of(m[4] === '\\' ? 92 : Number(Object.keys(names).find((k) => names[Number(k)] === m[4]))))
+    else if (m[4] === '\\' || m[4] === '"') parts.push(fromText(m[4]))
+    else if (m[4]) parts.push(Uint8Array.of(Number(Object.keys(names).find((k) => names[Number(k)] === m[4]))))
     else {
       const code = Number.parseInt((m[2] ?? m[3]) as string, 16)
       parts.push(fromText(code > 0x10ffff ? m[0] : String.fromCodePoint(code)))
@@ -121,14 +136,6 @@ export function keyBytes(text: string): Bytes {
   parts.push(fromText(text.slice(at)))
   return join(...parts)
 }
-
-const escapeAll = (text: string) => [...text].map((c) => escapeCode(c.codePointAt(0) as number)).join('')
-
-/** A name or sentence of the server, with escapes for control, zero-width and bidirectional characters. */
-export const clean = (text: string): string => text.replace(invisible, escapeAll)
-
-/** The same for text of several lines. */
-export const cleanText = (text: string): string => text.replace(invisibleInText, escapeAll)
 
 /** The text of bytes that are UTF-8, or undefined. */
 export function utf8(bytes: Bytes): string | undefined {
@@ -172,6 +179,11 @@ export function boundText(key: Bytes, start?: Bytes): string {
   if (start && key[0] !== start[0]) return addressed(start).user ? 'max' : 'lease:max'
   if (addressed(key).user) return `"${keyText(key.subarray(1))}"`
   if (key.length < 8) return 'lease:min'
-  const id = BigInt.asIntN(64, new DataView(key.slice(-8).buffer).getBigUint64(0) ^ (1n << 63n))
-  return `lease:${id < 0 ? `-${(-id).toString(16).padStart(15, '0')}` : id.toString(16).padStart(16, '0')}`
+  return `lease:${leaseText(new DataView(key.slice(-8).buffer).getBigUint64(0) ^ (1n << 63n))}`
+}
+
+/** A lease's ID as etcdctl prints it. */
+export function leaseText(lease: bigint | string): string {
+  const id = BigInt.asIntN(64, BigInt(lease))
+  return id < 0 ? `-${(-id).toString(16).padStart(15, '0')}` : id.toString(16).padStart(16, '0')
 }

@@ -1,8 +1,8 @@
 // The dialog in which a change is previewed, confirmed and reported.
 
-import { signal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks'
+import { userSignal } from './api'
 import { usePoll } from './data'
 import { Prose } from './parts'
 import { sentence } from './text'
@@ -16,6 +16,8 @@ export interface Proposal {
   refusal?: string | undefined
   /** Makes the change, and returns what was done. Absent: there is nothing to do. */
   run?: (() => Promise<string>) | undefined
+  /** Shown below the result of a change that takes a while. */
+  progress?: ComponentChildren
 }
 
 interface Result {
@@ -24,14 +26,16 @@ interface Result {
 }
 
 /** The result of a change whose dialog is gone: with its row, or because the operator has moved on. */
-const notice = signal<Result | undefined>(undefined)
+const notice = userSignal<Result | undefined>(undefined)
 
 export function Notice() {
   const result = notice.value
   if (!result) return null
   return (
     <p class="notice panel" role="status">
-      <span class={result.failed ? 'error' : 'good'}>{result.text}</span>
+      <span class={result.failed ? 'error' : 'good'}>
+        <Prose text={result.text} />
+      </span>
       <button type="button" class="link" onClick={() => (notice.value = undefined)}>
         dismiss
       </button>
@@ -49,8 +53,10 @@ function usePreview(fields: string, look: () => Promise<Proposal> | undefined, w
     signal.throwIfAborted()
     return wanted ? look() : undefined
   }
-  const { data, error } = usePoll(fields, read, wanted ? previewEvery : 0)
-  return { proposal: error ? undefined : data, error }
+  const { data, error, stale } = usePoll(fields, read, wanted ? previewEvery : 0)
+  if (error) return { error }
+  // The server checks again on confirmation, so a late preview need not block the change.
+  return { proposal: data && stale ? { ...data, warnings: [...(data.warnings ?? []), 'This preview is out of date.'] } : data }
 }
 
 /** Moves the focus into a dialog, and back when it closes. */
@@ -148,7 +154,8 @@ export function Change(p: {
       <h2 id={title}>{p.title}</h2>
       {!made && p.children && <fieldset disabled={busy}>{p.children}</fieldset>}
       <div aria-live="polite">
-        {made ? (p.outcome ?? <p class="good">{result.text}</p>) : <Preview of={proposal} errors={[...errors]} />}
+        {made ? (p.outcome ?? <Sentences lines={[result.text]} tone="good" />) : <Preview of={proposal} errors={[...errors]} />}
+        {made && confirmed.progress}
       </div>
       {p.typed && !made && !refusal && (
         <label>
@@ -186,7 +193,7 @@ function Preview({ of, errors }: { of: Proposal | undefined; errors: string[] })
   )
 }
 
-export function Sentences({ lines = [], tone }: { lines: string[] | undefined; tone?: 'warn' | 'error' }) {
+export function Sentences({ lines = [], tone }: { lines: string[] | undefined; tone?: 'good' | 'warn' | 'error' }) {
   return (
     <>
       {lines.map((line) => (

@@ -1,41 +1,47 @@
 // Values as people read them: JSON, text, and the envelope in which Kubernetes keeps its objects.
 
-import { type Bytes, fromText, startsWith, utf8 } from './bytes'
+import { type Bytes, clean, fromText, startsWith, utf8, valueText } from './bytes'
 
-/** A value, line by line: a path and what is there. */
+/** A value, line by line: a path and what is there. Strings are quoted, so that they differ from numbers. */
 export interface Field {
   path: string
   value: string
 }
 
+/** The forms of a value. They are escaped for display. */
 export interface Decoded {
   /** What it is, such as "Pod, v1". */
   kind: string
   /** At most fieldsMax + 1. The extra one shows that there are more. */
-  fields: Field[] | undefined
-  text: string | undefined
+  fields?: Field[]
+  /** JSON with white space of our own. */
+  indented?: string
+  /** The stored text. Unlike the other forms, it differs for any two values. */
+  text?: string
 }
 
-/** Decodes a value. Its texts may have invisible characters, which must be escaped for display. */
 export function decode(value: Bytes): Decoded {
-  const text = utf8(value)
-  if (startsWith(value, magic)) {
-    const object = kubernetes(value.subarray(magic.length))
-    if (object) return object
+  const object = startsWith(value, magic) && kubernetes(value.subarray(magic.length))
+  if (object) return object
+  const stored = utf8(value)
+  if (stored === undefined || stored.includes('\0')) return { kind: 'binary' }
+  const text = valueText(stored)
+  if (!/^\s*[[{]/.test(stored)) return { kind: 'text', text }
+  try {
+    const { kind, apiVersion } = JSON.parse(stored)
+    const isObject = typeof kind === 'string' && typeof apiVersion === 'string'
+    // Parsing loses digits, duplicate names and the order of numeric names, so the content comes from the tokens.
+    const tokens = (stored.match(jsonToken) ?? []).map(clean)
+    return { kind: isObject ? clean(`${kind}, ${apiVersion}`) : 'JSON', fields: flatten(tokens), indented: indent(tokens), text }
+  } catch {
+    return { kind: 'text', text }
   }
-  if (text !== undefined && /^\s*[[{]/.test(text)) {
-    try {
-      const { kind, apiVersion } = JSON.parse(text)
-      const isObject = typeof kind === 'string' && typeof apiVersion === 'string'
-      // Parsing loses digits, duplicate names and the order of numeric names, so the content comes from the tokens.
-      const tokens = text.match(jsonToken) ?? []
-      return { kind: isObject ? `${kind}, ${apiVersion}` : 'JSON', fields: flatten(tokens), text: indent(tokens) }
-    } catch {
-      // then it is text
-    }
-  }
-  if (text === undefined || text.includes('\0')) return { kind: 'binary', fields: undefined, text: undefined }
-  return { kind: 'text', fields: undefined, text }
+}
+
+/** Extends a path by a quoted name. It keeps the quotes unless the name is a plain word. */
+function pathTo(path: string, quoted: string): string {
+  const name = quoted.replace(/^"([\w-]+)"$/, '$1')
+  return path ? `${path}.${name}` : name
 }
 
 export const fieldsMax = 20_000
@@ -44,7 +50,7 @@ const jsonToken = /"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"[\]{},:]+|[[\]{},:]/g
 const opens = (token: string | undefined) => token === '{' || token === '['
 const closes = (token: string | undefined) => token === '}' || token === ']'
 
-/** The fields of valid JSON, with numbers as they are written. It throws if the nesting is too deep to be of use. */
+/** The fields of valid JSON, with numbers and strings as they are written. It throws if the nesting is too deep to be of use. */
 function flatten(tokens: string[]): Field[] {
   const out: Field[] = []
   let at = 0
@@ -55,7 +61,7 @@ function flatten(tokens: string[]): Field[] {
   const visit = (path: string, depth: number) => {
     if (depth > jsonDepthMax) throw new RangeError('the JSON is nested too deeply')
     const token = next()
-    if (!opens(token)) return add(path, token.startsWith('"') ? JSON.parse(token) : token)
+    if (!opens(token)) return add(path, token)
     if (closes(tokens[at])) return add(path, token + next())
     let index = 0
     do {
@@ -63,9 +69,9 @@ function flatten(tokens: string[]): Field[] {
     } while (next() === ',')
   }
   const member = (path: string): string => {
-    const name: string = JSON.parse(next())
+    const name = next()
     next() // the colon
-    return path ? `${path}.${name}` : name
+    return pathTo(path, name)
   }
   visit('', 0)
   return out
@@ -134,7 +140,7 @@ function kubernetes(envelope: Bytes): Decoded | undefined {
   if (!raw || !kind) return undefined
   const fields: Field[] = []
   describe('', raw, object, fields, 0)
-  return { kind: `${kind}, ${version}`, fields, text: fields.map((f) => `${f.path}: ${f.value}`).join('\n') }
+  return { kind: clean(`${kind}, ${version}`), fields }
 }
 
 interface WireField {
@@ -201,7 +207,7 @@ function describe(path: string, bytes: Bytes, schema: Schema, out: Field[], dept
       const at = new Date(Number(part(1)?.value ?? 0n) * 1000)
       out.push({ path: here, value: Number.isNaN(at.getTime()) ? 'no time' : at.toISOString().replace('.000Z', 'Z') })
     } else if (form === 'map') {
-      out.push({ path: `${here}.${textOrHex(part(1)?.bytes)}`, value: textOrHex(part(2)?.bytes) })
+      out.push({ path: pathTo(here, textOrHex(part(1)?.bytes)), value: textOrHex(part(2)?.bytes) })
     } else if (below) describe(here, f.bytes, below, out, depth + 1)
     else if (typeof known === 'string') out.push({ path: here, value: textOrHex(f.bytes) })
     else guess(here, f.bytes, out, depth)
@@ -212,7 +218,7 @@ function describe(path: string, bytes: Bytes, schema: Schema, out: Field[], dept
 function guess(path: string, bytes: Bytes, out: Field[], depth: number): void {
   const text = utf8(bytes)
   if (text !== undefined && !/[^\P{Cc}\n\r\t]/u.test(text)) {
-    out.push({ path, value: text })
+    out.push({ path, value: textOrHex(bytes) })
   } else if (depth < depthMax && message(bytes)?.length) {
     describe(path, bytes, {}, out, depth + 1)
   } else {
@@ -220,6 +226,9 @@ function guess(path: string, bytes: Bytes, out: Field[], depth: number): void {
   }
 }
 
-const hex = (bytes: Bytes) => [...bytes].map((b) => b.toString(16).padStart(2, '0')).join(' ')
+const hex = (bytes: Bytes) => `hex ${[...bytes].map((b) => b.toString(16).padStart(2, '0')).join(' ')}`
 
-const textOrHex = (bytes: Bytes = new Uint8Array()) => utf8(bytes) ?? hex(bytes)
+function textOrHex(bytes: Bytes = new Uint8Array()): string {
+  const text = utf8(bytes)
+  return text === undefined ? hex(bytes) : `"${valueText(text)}"`
+}

@@ -208,10 +208,10 @@ function draw(
   const placed: number[] = []
   // The busiest groups come first, so they get a label when there is no room for all.
   for (const l of groups.filter((group) => group.row >= 0)) {
-    const at = y(l.row)
-    if (placed.some((p) => Math.abs(p - at) < 15) || at > o.height - 12) continue
+    const at = Math.min(y(l.row), o.height - 14)
+    if (placed.some((p) => Math.abs(p - at) < 15)) continue
     g.fillText(fitted(g, l.rest ? `${l.label} (other)` : l.label, o.left - 10), 0, at + 2)
-    g.fillRect(o.left - 6, at, 6, 1)
+    g.fillRect(o.left - 6, y(l.row), 6, 1)
     placed.push(at)
   }
   const marks = Math.min(columns.length, Math.max(2, Math.floor(o.width / 110)))

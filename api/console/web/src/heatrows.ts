@@ -57,10 +57,12 @@ export function groups({ rows = [] }: HeatResponse, busiest: HeatPrefix[]): Grou
   const prefixOfRow = rows.map((row) => longestFirst.find((p) => startsWith(fromBase64(row.start), p)))
   return prefixes.map((key, i) => {
     const prefix = keyText(key)
-    const row = prefixOfRow.indexOf(key)
+    const own = prefixOfRow.indexOf(key)
+    // A busy prefix with few keys may lie inside a row that begins before it.
+    const row = own >= 0 || key.length === 0 ? own : rows.findLastIndex((r) => compare(fromBase64(r.start), key) <= 0)
     return {
       prefix,
-      label: labelOf(prefix, rows[row]?.what),
+      label: labelOf(prefix, rows[own]?.what),
       row,
       perSecond: num(busiest[i]?.per_second),
       share: num(busiest[i]?.share),

@@ -1,6 +1,6 @@
 // The revisions of a key, and when a revision was.
 
-import { admin, call, compacted, stream } from './api'
+import { admin, call, compacted, stream, userSignal } from './api'
 import { type Bytes, toBase64 } from './bytes'
 import { num } from './text'
 import type { HeatResponse, KeyValue, RangeResponse } from './types'
@@ -22,7 +22,19 @@ export async function keyAt(
   return (await call<RangeResponse>('v3/kv/range', body, signal)).kvs?.[0]
 }
 
-const older = (revision: string | undefined) => String(BigInt(revision ?? 0) - 1n)
+/** Like keyAt, but also finds the key's newest revision if the cluster has been compacted since it was written. */
+export async function revisionOf(key: Bytes, revision: string, valueToo: boolean, signal: AbortSignal) {
+  try {
+    return await keyAt(key, revision, valueToo, signal)
+  } catch (e) {
+    if ((e as Error).message !== compacted) throw e
+    const newest = await keyAt(key, '', valueToo, signal)
+    if (newest?.mod_revision !== revision) throw e
+    return newest
+  }
+}
+
+export const older = (revision: string | undefined) => String(BigInt(revision ?? 0) - 1n)
 
 export interface Found {
   revisions: Revision[]
@@ -100,15 +112,15 @@ export async function livesBefore(key: Bytes, created: string): Promise<Found> {
 
 type TimeOf = (revision: string) => number | undefined
 const timesFor = 300_000
-let known: { at: number; times: Promise<TimeOf> } | undefined
+const known = userSignal<{ at: number; times: Promise<TimeOf> } | undefined>(undefined)
 
 /** Times of revisions, from the columns of the heat map. */
 export function times(): Promise<TimeOf> {
-  if (!known || Date.now() - known.at > timesFor) {
-    known = { at: Date.now(), times: readTimes() }
-    known.times.catch(() => (known = undefined))
+  if (!known.value || Date.now() - known.value.at > timesFor) {
+    known.value = { at: Date.now(), times: readTimes() }
+    known.value.times.catch(() => (known.value = undefined))
   }
-  return known.times
+  return known.value.times
 }
 
 async function readTimes(): Promise<TimeOf> {

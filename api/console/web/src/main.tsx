@@ -1,7 +1,7 @@
 import { render } from 'preact'
 import { useEffect, useId, useRef, useState } from 'preact/hooks'
 import { Home } from './access'
-import { type CallError, loadSession, login, loginWanted, logout, session, user, watchIdle } from './api'
+import { type CallError, identity, loadSession, login, loginWanted, logout, user, userChanges, watchIdle } from './api'
 import { Notice } from './change'
 import { hasKeysOnly, isReadOnly, isViewer, mayHaveKeys, nodeName, overview, useOverview } from './data'
 import { Exact, Link } from './parts'
@@ -35,6 +35,11 @@ function isOffered(screen: Screen): boolean {
   if (hasKeysOnly()) return screen === 'keys'
   if (screen === 'keys') return mayHaveKeys()
   return !isViewer() || !rootScreens.includes(screen)
+}
+
+/** A change of the user replaces the whole console, so that no component keeps anything of the previous one. */
+function App() {
+  return <Console key={userChanges.value} />
 }
 
 function Console() {
@@ -78,6 +83,7 @@ function Console() {
 }
 
 function User() {
+  if (loginWanted.value !== undefined) return null
   if (user.value) {
     return (
       <span class="user">
@@ -89,7 +95,7 @@ function User() {
       </span>
     )
   }
-  const text = [session.value.user, isReadOnly() && 'read-only'].filter(Boolean).join(', ')
+  const text = [identity.value?.name, isReadOnly() && 'read-only'].filter(Boolean).join(', ')
   return text ? <span class="user">{text}</span> : null
 }
 
@@ -245,4 +251,4 @@ watchIdle()
 // The pages know what they may offer before they are drawn. If that fails, their own requests show why.
 loadSession()
   .catch(() => {})
-  .then(() => render(<Console />, document.getElementById('console') as HTMLElement))
+  .then(() => render(<App />, document.getElementById('console') as HTMLElement))

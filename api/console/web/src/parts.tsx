@@ -1,15 +1,15 @@
 // Parts that several screens use.
 
 import { useSignal } from '@preact/signals'
-import type { ComponentChildren } from 'preact'
-import { useEffect, useState } from 'preact/hooks'
+import { type ComponentChildren, Fragment } from 'preact'
+import { useEffect, useRef, useState } from 'preact/hooks'
 import { Denied } from './access'
 import { compacted, denied } from './api'
-import { type Bytes, boundText, fromBase64, keyText } from './bytes'
-import { isReadOnly, mayHaveKeys, type Polled } from './data'
+import { type Bytes, boundText, fromBase64, keyText, leaseText } from './bytes'
+import { isReadOnly, isRoot, mayHaveKeys, type Polled } from './data'
 import type { Tone } from './health'
 import { href, type Params, type Screen } from './route'
-import { duration, time } from './text'
+import { count, duration, time } from './text'
 
 /** A link to a screen. */
 export function Link(p: { to: Screen; params?: Params; title?: string; class?: string; children?: ComponentChildren }) {
@@ -31,14 +31,14 @@ export function KeysLink({ prefix }: { prefix: string }) {
   ) : null
 }
 
-/** Stored text. Blanks that could be overlooked are marked: tabs, runs of spaces, and spaces at either end. */
+/** Text that may have keys or values. Spaces that could be overlooked are marked: runs of them, and those at either end. */
 export function Exact({ text }: { text: string }) {
-  const parts = text.split(/((?<![\s\S]) +| +$| {2,}|\t+)/m)
+  const parts = text.split(/( {2,}|^ | $)/m)
   return (
     <>
       {parts.map((part, i) =>
         i % 2 ? (
-          <span key={i} class={part.startsWith(' ') ? 'spaces' : 'tabbed'}>
+          <span key={i} class="spaces">
             {part}
           </span>
         ) : (
@@ -64,10 +64,54 @@ export function Key({ of }: { of: Bytes | string | undefined }) {
   return text === '' ? <span class="soft">first key</span> : <KeyText text={text} />
 }
 
+/** A key that links to its value. */
+export function KeyLink({ of }: { of: Bytes }) {
+  const prefix = keyText(of.subarray(0, of.lastIndexOf(47) + 1))
+  return (
+    <Link to="keys" params={{ prefix, key: keyText(of) }}>
+      <Key of={of} />
+    </Link>
+  )
+}
+
+/** A lease's ID. It links to the lease for root, who may list all leases. */
+export function LeaseLink({ id }: { id: string }) {
+  const text = <span class="key">{leaseText(id)}</span>
+  return isRoot() ? (
+    <Link to="activity" params={{ view: 'leases', lease: id }}>
+      {text}
+    </Link>
+  ) : (
+    text
+  )
+}
+
+const itemsAtFirst = 3
+const itemsAtOnce = 500
+
+/** Items on lines of their own: the first few, and more on request. */
+export function Lines<T>({ of = [], item }: { of: T[] | undefined; item: (of: T) => ComponentChildren }) {
+  const [shown, setShown] = useState(itemsAtFirst)
+  return (
+    <ul>
+      {of.slice(0, shown).map((one, i) => (
+        <li key={i}>{item(one)}</li>
+      ))}
+      {of.length > shown && (
+        <li>
+          <button type="button" class="link" onClick={() => setShown(shown + itemsAtOnce)}>
+            {count(of.length - shown)} more
+          </button>
+        </li>
+      )}
+    </ul>
+  )
+}
+
 /** A bound of a range, from its descriptor. For the end, `after` is the start. */
 export function Bound({ of, after }: { of: string | undefined; after?: string }) {
   if (!of) return <span class="soft">–</span> // the placement group has no keys
-  return <bdi class="key">{boundText(fromBase64(of), after ? fromBase64(after) : undefined)}</bdi>
+  return <KeyText text={boundText(fromBase64(of), after ? fromBase64(after) : undefined)} />
 }
 
 /** The time since something, which goes on while nothing is read. */
@@ -90,8 +134,8 @@ export function AsOf({ of, children }: { of: Polled<unknown>; children?: Compone
   return (
     <p class="asof">
       {of.at > 0 && (
-        <span>
-          Updated <Ago at={of.at} /> ({time(of.at)})
+        <span class={of.stale ? 'warn' : undefined}>
+          {of.stale ? 'Out of date: updated' : 'Updated'} <Ago at={of.at} /> ({time(of.at)})
         </span>
       )}
       {children}
@@ -136,6 +180,8 @@ export interface Column<T> {
   kind?: 'num' | 'key' | 'wide' | 'acts'
 }
 
+const exact = (cell: ComponentChildren) => (typeof cell === 'string' ? <Exact text={cell} /> : cell)
+
 /** A table that becomes cards on a narrow screen. Below a row there may be details. */
 export function Table<T>(p: {
   name: string
@@ -166,7 +212,7 @@ export function Table<T>(p: {
             <tr role="row" key={p.id(row)} class={`${detail ? 'open' : ''} ${p.tone?.(row) || ''}`}>
               {p.columns.map((c) => (
                 <td role="cell" key={c.head} class={c.kind} data-head={c.kind === 'acts' ? '' : c.head}>
-                  {c.cell(row)}
+                  {exact(c.cell(row))}
                 </td>
               ))}
             </tr>,
@@ -181,6 +227,20 @@ export function Table<T>(p: {
         })}
       </tbody>
     </table>
+  )
+}
+
+/** Links between the pages of a list whose cursors lead only forward. `to` returns the address of a cursor's page. */
+export function Pages(p: { now: string | undefined; next: string | undefined; to: (cursor?: string) => string }) {
+  const cameFrom = useRef(new Map<string, string>()).current
+  const previous = cameFrom.get(p.to(p.now))
+  if (p.next) cameFrom.set(p.to(p.next), p.to(p.now))
+  return (
+    <nav class="pages" aria-label="Pages">
+      {p.now && <a href={p.to()}>first page</a>}
+      {previous && <a href={previous}>previous page</a>}
+      {p.next && <a href={p.to(p.next)}>next page</a>}
+    </nav>
   )
 }
 
@@ -220,9 +280,21 @@ export function Tile(p: { name: string; value: string; tone?: Tone | false | und
   )
 }
 
-/** A sentence from the server, in which `commands` are quoted. */
-export function Prose({ text }: { text: string }) {
-  return <>{text.split('`').map((part, i) => (i % 2 ? <code key={part}>{part}</code> : part))}</>
+/** A sentence from the server. It may quote keys, so every character stays: a `command` only gets another font. */
+export function Prose({ text = '' }: { text: string | undefined }) {
+  const parts = text.split(/(?<=`)((?:pontoon|etcdctl) [^`]*)(?=`)/)
+  return (
+    <>
+      {parts.map((part, i) => {
+        const Font = i % 2 ? 'code' : Fragment
+        return (
+          <Font key={i}>
+            <Exact text={part} />
+          </Font>
+        )
+      })}
+    </>
+  )
 }
 
 /** A usage bar. It is decorative: the number must be next to it. */
@@ -252,7 +324,9 @@ export function Copy({ text }: { text: string }) {
   const copied = useSignal(false)
   return (
     <p class="command">
-      <code>{text}</code>
+      <code>
+        <Exact text={text} />
+      </code>
       <button
         type="button"
         class="link"

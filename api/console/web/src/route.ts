@@ -24,8 +24,28 @@ function read(): Route {
 
 export const route = signal(read())
 
+/** Counts the logouts in this tab. Each entry of the browser's history is stamped with the count of its time. */
+let logouts: number = history.state ?? 0
+
+/** Replaces the current entry of the browser's history. */
+export function replaceAddress(to: string): void {
+  history.replaceState(logouts, '', to)
+  route.value = read()
+}
+
 export function watchAddress(): void {
-  addEventListener('hashchange', () => (route.value = read()))
+  const follow = () => {
+    const isOwn = history.state === null || history.state === logouts
+    replaceAddress(isOwn ? location.href : '#/')
+  }
+  addEventListener('popstate', follow) // unlike hashchange, also for a link to the current address, which drops its stamp
+  follow()
+}
+
+/** Leaves the current address, and keeps the Back button from showing earlier ones. They may have keys. */
+export function forgetAddresses(): void {
+  logouts++
+  replaceAddress('#/')
 }
 
 /** The address of a screen. Parameters without a value are left out. */
@@ -43,10 +63,6 @@ export function go(screen: Screen, params: Params = {}): void {
 /** Changes parameters of the screen that is shown. Going back undoes it, unless it replaces the last step. */
 export function change(params: Params, replace = false): void {
   const to = href(route.value.screen, { ...route.value.params, ...params })
-  if (!replace) {
-    location.hash = to
-    return
-  }
-  history.replaceState(null, '', to)
-  route.value = read()
+  if (replace) replaceAddress(to)
+  else location.hash = to
 }

@@ -57,4 +57,5 @@ export function time(ms: number, seconds = true): string {
   return new Date(ms).toDateString() === new Date().toDateString() ? text : `${day.format(ms)}, ${text}`
 }
 
-export const percent = (share: number): string => `${Math.round(100 * share)}%`
+/** Only what is complete is 100%. */
+export const percent = (share: number): string => `${Math.round(100 * (share < 1 ? Math.min(share, 0.99) : share))}%`

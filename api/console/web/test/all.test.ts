@@ -1,26 +1,28 @@
 import assert from 'node:assert/strict'
-import { test } from 'node:test'
+import { type TestContext, test } from 'node:test'
 import {
   boundText,
   clean,
-  cleanText,
   compare,
   fromBase64,
   fromText,
   join,
   keyBytes,
   keyText,
+  leaseText,
   prefixEnd,
   spanText,
   toBase64,
+  valueText,
 } from '../src/bytes'
 import { decode } from '../src/decode'
-import { difference, diffLines } from '../src/diff'
+import { difference, diffLines, wordsOf } from '../src/diff'
+import { below, readableSpans, type Span } from '../src/grants'
 import { cpuUsed, domainText, ruleTone, verdict } from '../src/health'
 import { areaOf, compact, groups, spotAt } from '../src/heatrows'
 import { record, type Sample } from '../src/samples'
 import { select, stateOf, tenantsOf } from '../src/tenants'
-import { duration, latency, size } from '../src/text'
+import { duration, latency, percent, size } from '../src/text'
 import type { TenantStatus } from '../src/types'
 
 test('keys have the escapes of Go, and come back from them', () => {
@@ -61,7 +63,63 @@ test('ends of prefixes', () => {
 
 test('names have no invisible characters', () => {
   assert.equal(clean('n1\u202e\u0007<b>'), 'n1\\u202e\\a<b>')
-  assert.equal(cleanText('a\u202eb\nc'), 'a\\u202eb\nc')
+  assert.equal(valueText('a\u202eb\nc\n'), 'a\\u202eb\nc\\n')
+  assert.equal(valueText('\tПривет, κόσμε'), '\\tПривет, κόσμε')
+})
+
+/** Returns a seeded generator of numbers below n. $TEST_FIRST_SEED chooses another seed. */
+function seeded(t: TestContext): (n: number) => number {
+  let state = (Number(process.env.TEST_FIRST_SEED ?? 0) % 0x7ffffffe) + 1
+  t.diagnostic(`seed ${state - 1}`)
+  return (n) => {
+    state = (state * 48271) % 0x7fffffff
+    return state % n
+  }
+}
+
+/** Reduces a text to what a reader can tell from its rendering. Spaces are marked, so they count. */
+const look = (text: string) =>
+  text
+    .replace(/[\p{Default_Ignorable_Code_Point}\r\0]/gu, '')
+    .replace(/[\t\u00a0\u2800]/g, ' ')
+    .replace(/\n$/, '')
+    .replace('\u0430', 'a')
+    .normalize()
+
+test('different bytes never look alike', (t) => {
+  const random = seeded(t)
+  const letters = ['e', 'é', '\u0301', '\u0316', 'ba', 'b\u0430', '가', '\u1100', '\u1161', '\u212b', 'Å', ';', '\u037e']
+  const blanks = [' ', '\t', '\n', '\r', '\0', '\u00a0', '\u200b', '\ufe0f', '\u3164', '\u2800', '\ufeff', '\u202e']
+  const escapes = ['\\', 'n', 'r', 't', 'xff', 'u200b', '"', '\ufffd']
+  const pieces = [...[...letters, ...blanks, ...escapes].map(fromText), Uint8Array.of(0xff), Uint8Array.of(0xc3)]
+  const seen = new Map<string, string>()
+  for (let i = 0; i < 50_000; i++) {
+    const value = join(...Array.from({ length: random(5) }, () => pieces[random(pieces.length)] as Uint8Array))
+    assert.deepEqual(keyBytes(keyText(value)), value)
+    for (const [form, text] of Object.entries({ key: keyText(value), text: decode(value).text })) {
+      if (text === undefined) continue
+      const shown = `${form} ${look(text)}`
+      assert.equal(seen.get(shown) ?? `${value}`, `${value}`, `two values look like the ${shown}`)
+      seen.set(shown, `${value}`)
+    }
+  }
+})
+
+test('different JSON has different fields', () => {
+  const values = ['{"a":8080}', '{"a":"8080"}', '{"a":{"b":1}}', '{"a.b":1}', '{"a":[1]}', '{"a[0]":1}', '{"a":{}}', '{"a":"{}"}']
+  const shown = values.map((json) => JSON.stringify(decode(fromText(json)).fields))
+  assert.equal(new Set(shown).size, values.length)
+})
+
+test('permissions become the keys that a user can name', () => {
+  const b64 = (text: string) => toBase64(fromText(text))
+  const grant = (key: string, end = '') => ({ key: b64(key), range_end: b64(end) })
+  const texts = (spans: Span[]) => spans.map((s) => `${keyText(s.start)}…${keyText(s.end)}`)
+  const all = [grant('/t/', '/t0'), grant('/t/a', '/t/m'), grant('/t/k'), grant('/u', '\0'), grant('\0', '\0')]
+  const plain = readableSpans([...all, { ...grant('/w'), permType: 'WRITE' }], fromText(''))
+  assert.deepEqual(texts(plain), ['/t/…/t0', '/t/a…/t/m', '/t/k…/t/k\\x00', '/u…\\x00', '…\\x00'])
+  assert.deepEqual(texts(readableSpans(all, fromText('/t/'))), ['…\\x00', 'a…m', 'k…k\\x00', '…\\x00'])
+  assert.deepEqual(texts(below(fromText('/t/m'), plain)), ['/t/m…/t/n', '/t/m…/t/n'])
 })
 
 const bytes = (n: number, value: Uint8Array) => join(Uint8Array.of((n << 3) | 2, value.length), value)
@@ -70,14 +128,14 @@ test('values are decoded', () => {
   const json = decode(fromText('{"a":[1,{"b":"x, {y}"}],"n":12345678901234567890,"e":{}}'))
   assert.equal(json.kind, 'JSON')
   assert.equal(
-    json.text,
+    json.indented,
     '{\n  "a": [\n    1,\n    {\n      "b": "x, {y}"\n    }\n  ],\n  "n": 12345678901234567890,\n  "e": {}\n}',
   )
   assert.deepEqual(json.fields?.slice(0, 2), [
     { path: 'a[0]', value: '1' },
-    { path: 'a[1].b', value: 'x, {y}' },
+    { path: 'a[1].b', value: '"x, {y}"' },
   ])
-  assert.deepEqual(decode(fromText('{broken')), { kind: 'text', fields: undefined, text: '{broken' })
+  assert.deepEqual(decode(fromText('{broken')), { kind: 'text', text: '{broken' })
   assert.equal(decode(Uint8Array.of(0xff, 0)).kind, 'binary')
 
   const type = join(bytes(1, fromText('v1')), bytes(2, fromText('Pod')))
@@ -87,10 +145,10 @@ test('values are decoded', () => {
   const pod = decode(join(fromText('k8s\0'), bytes(1, type), bytes(2, raw)))
   assert.equal(pod.kind, 'Pod, v1')
   assert.deepEqual(pod.fields, [
-    { path: 'metadata.name', value: 'web' },
+    { path: 'metadata.name', value: '"web"' },
     { path: 'metadata.creationTimestamp', value: '1970-01-01T00:00:01Z' },
-    { path: 'metadata.labels.k8s-app', value: 'dns' },
-    { path: '2.3', value: 'Always' },
+    { path: 'metadata.labels.k8s-app', value: '"dns"' },
+    { path: '2.3', value: '"Always"' },
   ])
 })
 
@@ -111,17 +169,21 @@ test('the fields of JSON are as they are stored', () => {
   assert.equal(kind, 'JSON')
   assert.equal(
     fields?.map((f) => `${f.path}=${f.value}`).join(' '),
-    'b=9007199254740993 2[0]=1.10 2[1]=-0 2[2]=1e400 2[3]=[] 2[4]={} b="x" kind=cat',
+    'b=9007199254740993 2[0]=1.10 2[1]=-0 2[2]=1e400 2[3]=[] 2[4]={} b="\\"x\\"" kind="cat"',
   )
   assert.equal(decode(fromText('['.repeat(5000) + ']'.repeat(5000))).kind, 'text')
 })
 
 test('differences', () => {
-  const lines = (a: string, b: string) => diffLines(a, b)?.map((l) => l.sign + l.text)
+  const lines = (a: string, b: string) => diffLines(a, b).map((l) => l.sign + l.text)
   assert.deepEqual(lines('a\nb\nc\nd\ne\nf\ng', 'a\nb\nc\nD\ne\nf\ng'), [' b', ' c', '-d', '+D', ' e', ' f'])
   const middle = '\nx'.repeat(20_000)
   assert.deepEqual(lines(`a${middle}\nz`, `A${middle}\nZ`), ['-a', '+A', ' x', ' x', '⋯', ' x', ' x', '-z', '+Z'])
-  assert.equal(lines('x\n'.repeat(2000), 'y\n'.repeat(2000)), undefined)
+  assert.deepEqual(lines('x\n'.repeat(2000), 'y\n'.repeat(2000)).slice(0, 4), ['-x', '+y', '-x', '+y'])
+  assert.deepEqual(
+    diffLines('a b c', 'a B c').map((line) => wordsOf(line).flatMap((w) => (w.changed ? w.text : []))),
+    [['b'], ['B']],
+  )
 })
 
 test('only equal bytes are unchanged, and a diff leads from one value to the other', () => {
@@ -136,8 +198,13 @@ test('only equal bytes are unchanged, and a diff leads from one value to the oth
   for (let i = 0; i < 20_000; i++) {
     const [a, b] = [value(), value()]
     const found = difference(a, b)
-    assert.equal(found === 'unchanged', compare(a, b) === 0, `${a} and ${b}`)
-    assert.ok(typeof found === 'string' || found.lines.some((l) => l.sign === '+' || l.sign === '-'), `${a} and ${b}`)
+    assert.equal(found === undefined, compare(a, b) === 0, `${a} and ${b}`)
+    assert.ok(!found || found.lines.some((l) => l.sign === '+' || l.sign === '-'), `${a} and ${b}`)
+    for (const line of found?.lines ?? [])
+      assert.equal(
+        wordsOf(line).reduce((text, w) => text + w.text, ''),
+        line.text,
+      )
     const [before, after] = [text(), text()]
     const without = (sign: string) => diffLines(before, after)?.filter((l) => l.sign !== sign)
     const rebuilt = ['+', '-'].map((sign) =>
@@ -152,6 +219,8 @@ test('only equal bytes are unchanged, and a diff leads from one value to the oth
 test('durations and sizes print as in the CLI', () => {
   const durations = [0, 900, 1900, 41_000, 62_000, 259_000, 300_000, 3_600_000, 90_061_000, 259_200_000]
   assert.equal(durations.map(duration).join(' '), '0s 900ms 1s 41s 62s 4m19s 5m 60m 25h 3d')
+  assert.deepEqual([0.994, 0.996, 1].map(percent), ['99%', '99%', '100%'])
+  assert.deepEqual(['255', '-1'].map(leaseText), ['00000000000000ff', '-000000000000001'])
   assert.deepEqual([0.4, 12.2, 1500].map(latency), ['0.4ms', '12ms', '1.5s'])
   assert.deepEqual([0, 1023, 61_000_000, 2 ** 40].map(size), ['0 B', '1023 B', '58.2 MiB', '1.0 TiB'])
 })
@@ -206,6 +275,14 @@ test('the prefixes of the server label the first of their rows', () => {
       ['other keys', -1, false],
     ],
   )
+})
+
+test('a busy prefix inside a row labels that row', () => {
+  const heat = heatOf([
+    ['', 9],
+    ['/z/', 1],
+  ])
+  assert.equal(groups(heat, [{ prefix: toBase64(fromText('/hot/')) }])[0]?.row, 0)
 })
 
 test('a selection is found again among other rows', () => {

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/api/console"
@@ -90,8 +89,7 @@ func (o *consoleOptions) handler(a *cli.Conn) (http.Handler, error) {
 	if err != nil {
 		return nil, err
 	}
-	name, _, _ := strings.Cut(o.Login.User, ":")
-	pages, err := console.Handler(console.Session{User: name, ReadOnly: o.readOnly})
+	pages, err := console.Handler(console.Session{ReadOnly: o.readOnly})
 	if err != nil {
 		return nil, err
 	}

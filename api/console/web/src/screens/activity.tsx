@@ -1,13 +1,12 @@
 // What the nodes are busy with, and what operators have changed.
 
-import { admin, call, parse } from '../api'
-import { fromBase64, keyBytes, keyText, prefixEnd, spanText, toBase64 } from '../bytes'
+import { admin, call } from '../api'
+import { fromBase64, keyText, spanText } from '../bytes'
 import { isOperator, nodeName, usePoll } from '../data'
-import { AsOf, Key, Lacks, Link, Missing, Table, Tabs } from '../parts'
-import { change, href, route } from '../route'
+import { AsOf, Exact, KeyLink, Lacks, LeaseLink, Lines, Link, Missing, Pages, Table, Tabs } from '../parts'
+import { href, route } from '../route'
 import { count, duration, micros, num, percent, plural, rate, size, time } from '../text'
 import type {
-  AuditResponse,
   LeaseTimeToLiveResponse,
   SlowRequest,
   SlowResponse,
@@ -15,6 +14,7 @@ import type {
   UserUsageResponse,
   WatchersResponse,
 } from '../types'
+import { AuditLog } from './audit'
 
 const views = ['slow', 'users', 'watchers', 'transactions', 'leases', 'changes'] as const
 
@@ -39,26 +39,31 @@ export function Activity() {
       {view === 'watchers' && <Watchers />}
       {view === 'transactions' && <Transactions />}
       {view === 'leases' && <Leases />}
-      {view === 'changes' && <Changes />}
+      {view === 'changes' && <AuditLog />}
     </>
   )
 }
 
 const every = 5000
 
-/** Keys in words, or the keys themselves. */
+/** One key, or several in words. */
 function Span({ of }: { of: { what?: string; key?: string; range_end?: string } }) {
   const key = fromBase64(of.key)
+  if (key.length > 0 && !of.range_end) return <KeyLink of={key} />
   const prefix = keyText(key.subarray(0, key.lastIndexOf(47) + 1))
   const text = of.what ? spanText(of.what, key, fromBase64(of.range_end)) : keyText(key)
   return text ? (
-    <Link to="keys" params={of.range_end ? { prefix } : { prefix, key: keyText(key) }} title={keyText(key)}>
-      <bdi class="span">{text}</bdi>
+    <Link to="keys" params={{ prefix }} title={keyText(key)}>
+      <bdi class="span">
+        <Exact text={text} />
+      </bdi>
     </Link>
   ) : (
     <span class="soft">all keys</span>
   )
 }
+
+const KeyList = ({ of }: { of: string[] | undefined }) => <Lines of={of} item={(key) => <KeyLink of={fromBase64(key)} />} />
 
 function Slow() {
   const slow = usePoll('slow', (s) => admin<SlowResponse>('slow', { limit: 200 }, s), every)
@@ -183,18 +188,8 @@ function Transactions() {
           empty="No long-held locks."
           columns={[
             { head: 'Age', cell: (t) => <b>{duration(t.age_ms)}</b>, kind: 'num' },
-            {
-              head: 'Locks',
-              cell: (t) => (
-                <>
-                  {count(t.locks)}:{' '}
-                  {t.keys?.slice(0, 3).map((k) => (
-                    <Key key={k} of={k} />
-                  ))}
-                </>
-              ),
-              kind: 'wide',
-            },
+            { head: 'Locks', cell: (t) => count(t.locks), kind: 'num' },
+            { head: 'Keys', cell: (t) => <KeyList of={t.keys} />, kind: 'wide' },
             { head: 'Waiters', cell: (t) => count(t.waiting), kind: 'num' },
             { head: 'Range', cell: (t) => t.range_id, kind: 'num' },
             { head: 'Anchor range', cell: (t) => t.anchor, kind: 'num' },
@@ -210,19 +205,23 @@ function Transactions() {
 const leasesMax = 20
 
 function Leases() {
-  const from = num(route.value.params.from)
-  const all = usePoll(`leases ${from}`, async (s) => {
-    const ids = ((await call<{ leases?: { ID: string }[] }>('v3/lease/leases', {}, s)).leases ?? []).map((l) => l.ID)
+  const { lease, from: cursor } = route.value.params
+  const from = num(cursor)
+  const all = usePoll(`leases ${from} ${lease}`, async (s) => {
+    const listed = lease ? { leases: [{ ID: lease }] } : await call<{ leases?: { ID: string }[] }>('v3/lease/leases', {}, s)
+    const ids = (listed.leases ?? []).map((l) => l.ID)
     const shown = ids.slice(from, from + leasesMax)
     return {
       total: ids.length,
       leases: await Promise.all(shown.map((ID) => call<LeaseTimeToLiveResponse>('v3/lease/timetolive', { ID, keys: true }, s))),
     }
   })
+  const next = num(all.data?.total) > from + leasesMax ? String(from + leasesMax) : undefined
   return (
     <>
       <AsOf of={all}>
         {all.data && <span>{plural(all.data.total, 'lease')}</span>}
+        {lease && <a href={href('activity', { view: 'changes', lease })}>its audit records</a>}
         <button type="button" class="link" onClick={all.reload}>
           Refresh
         </button>
@@ -235,137 +234,15 @@ function Leases() {
           id={(l) => l.ID ?? ''}
           empty="There are no leases."
           columns={[
-            { head: 'Lease', cell: (l) => <span class="key">{BigInt(l.ID ?? 0).toString(16)}</span> },
+            { head: 'Lease', cell: (l) => <LeaseLink id={l.ID ?? '0'} /> },
             { head: 'TTL', cell: (l) => duration(num(l.grantedTTL) * 1000), kind: 'num' },
-            { head: 'Remaining', cell: (l) => (num(l.TTL) < 0 ? 'expired' : duration(num(l.TTL) * 1000)), kind: 'num' },
+            { head: 'Remaining', cell: (l) => (num(l.TTL) < 0 ? 'ended' : duration(num(l.TTL) * 1000)), kind: 'num' },
             { head: 'Key count', cell: (l) => count(l.keys?.length), kind: 'num' },
-            { head: 'Keys', cell: (l) => l.keys?.slice(0, 3).map((k) => <Span key={k} of={{ key: k }} />), kind: 'wide' },
+            { head: 'Keys', cell: (l) => <KeyList of={l.keys} />, kind: 'wide' },
           ]}
         />
       )}
-      <nav class="pages" aria-label="Pages">
-        {from > 0 && <a href={href('activity', { view: 'leases' })}>first page</a>}
-        {all.data && all.data.total > from + leasesMax && (
-          <a href={href('activity', { view: 'leases', from: String(from + leasesMax) })}>next {leasesMax}</a>
-        )}
-      </nav>
-    </>
-  )
-}
-
-interface Line {
-  time?: string
-  node?: string
-  user?: string
-  certificate?: string
-  address?: string
-  method?: string
-  keys?: { key: string; end?: string; op?: string }[]
-  succeeded?: boolean
-  request?: Record<string, string>
-  revision?: number
-  outcome?: string
-}
-
-const periods: Record<string, string> = { 1: 'hour', 24: '24 hours', 168: '7 days', 720: '30 days' }
-const auditMax = 200
-
-function AuditFilter({ hours }: { hours: string }) {
-  const { params } = route.value
-  const field = (name: string, label: string, placeholder: string) => (
-    <label>
-      {label}
-      <input
-        name={name}
-        defaultValue={params[name] ?? ''}
-        placeholder={placeholder}
-        size={14}
-        autocomplete="off"
-        spellcheck={false}
-      />
-    </label>
-  )
-  return (
-    <form
-      key={JSON.stringify(params)}
-      class="filters"
-      aria-label="Filter the audit log"
-      onSubmit={(e) => {
-        e.preventDefault()
-        change(Object.fromEntries([...new FormData(e.currentTarget)].map(([name, value]) => [name, String(value)])))
-      }}
-    >
-      {field('user', 'User', 'any')}
-      {field('method', 'Method', 'such as Put')}
-      {field('prefix', 'Key prefix', 'any')}
-      <label>
-        Last
-        <select name="hours">
-          {Object.entries(periods).map(([value, text]) => (
-            <option key={value} value={value} selected={value === hours}>
-              {text}
-            </option>
-          ))}
-        </select>
-      </label>
-      <button type="submit">Filter</button>
-    </form>
-  )
-}
-
-/** The audit log. The nodes apply the filter, so it also finds records beyond the first page. */
-function Changes() {
-  const { user, method, prefix, hours: wanted = '' } = route.value.params
-  const hours = Object.hasOwn(periods, wanted) ? wanted : '24'
-  const all = usePoll(`changes ${JSON.stringify([user, method, prefix, hours])}`, async (s) => {
-    const since_ns = String(BigInt(Date.now() - num(hours) * 3_600_000) * 1_000_000n)
-    const keys = prefix && { key: toBase64(keyBytes(prefix)), range_end: toBase64(prefixEnd(keyBytes(prefix))) }
-    const answer = await admin<AuditResponse>('audit', { user, method, ...keys, since_ns, limit: auditMax }, s)
-    const lines = (answer.lines ?? []).map((l) => parse(new TextDecoder().decode(fromBase64(l))) as Line)
-    return { ...answer, lines: lines.reverse() }
-  })
-  return (
-    <>
-      <AuditFilter hours={hours} />
-      <AsOf of={all}>
-        {all.data && (
-          <span>
-            {all.data.more ? `The newest ${auditMax} records; filter to see older ones` : plural(all.data.lines.length, 'record')}
-          </span>
-        )}
-        <button type="button" class="link" onClick={all.reload}>
-          Refresh
-        </button>
-      </AsOf>
-      <Missing of={all} />
-      <Lacks lines={all.data?.errors} />
-      {all.data && (
-        <Table
-          name="Audit log"
-          rows={all.data.lines.map((l, i) => ({ ...l, i }))}
-          id={(l) => `${l.i}`}
-          empty="No audit records match."
-          tone={(l) => !!l.outcome && 'bad'}
-          columns={[
-            { head: 'Time', cell: (l) => time(Date.parse(l.time ?? '')), kind: 'num' },
-            { head: 'User', cell: (l) => l.user || l.certificate || 'anonymous' },
-            { head: 'Method', cell: (l) => l.method },
-            {
-              head: 'Request',
-              kind: 'wide',
-              cell: (l) =>
-                [
-                  ...(l.keys ?? []).map((k) => [k.op, k.key, k.end && `to ${k.end}`].filter(Boolean).join(' ')),
-                  ...Object.entries(l.request ?? {}).map(([k, v]) => `${k}=${v}`),
-                ].join(', '),
-            },
-            { head: 'Revision', cell: (l) => (num(l.revision) > 0 ? count(l.revision) : '–'), kind: 'num' },
-            { head: 'Outcome', cell: (l) => l.outcome ?? (l.succeeded === false ? 'compare failed' : 'ok') },
-            { head: 'Client', cell: (l) => l.address },
-            { head: 'Node', cell: (l) => l.node },
-          ]}
-        />
-      )}
+      <Pages now={cursor} next={next} to={(from) => href('activity', { view: 'leases', from })} />
     </>
   )
 }

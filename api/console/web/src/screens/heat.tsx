@@ -4,9 +4,10 @@ import { useState } from 'preact/hooks'
 import { admin } from '../api'
 import { fromBase64, keyBytes, keyText, toBase64 } from '../bytes'
 import { nodeName, overview, usePoll } from '../data'
+import { members } from '../health'
 import { HeatMap, Scale } from '../heatmap'
 import { type Area, areaOf, bound, compact, type Group, groups, type Spot, spotAt } from '../heatrows'
-import { AsOf, Key, KeysLink, KeyText, Lacks, Link, Missing, Table, Tabs } from '../parts'
+import { AsOf, Exact, Key, KeysLink, KeyText, Lacks, Link, Missing, Table, Tabs } from '../parts'
 import { change, href, route } from '../route'
 import { num, percent, rate, size, time } from '../text'
 import type { HeatResponse as Data, HeatKind, HeatRow } from '../types'
@@ -17,6 +18,8 @@ const spans: Record<string, number> = { '2h': 7200, '24h': 86_400, '14d': 14 * 8
 /** The most prefixes that are named beside the map, and in the table below it. */
 const labelsMax = 24
 const busiestListed = 5
+/** The share of the load that a prefix needs for a label. */
+const labeledShare = 0.01
 
 interface HeatView {
   table: Data
@@ -41,7 +44,8 @@ async function readHeat(params: Record<string, string>, signal: AbortSignal): Pr
     const { prefixes = [] } = await admin<Data>('heat', { ...scope, to_unix: to, prefixes: limit }, signal)
     return groups(table, prefixes)
   }
-  return { table, labels: await top(labelsMax), busiest: await top(busiestListed) }
+  const labels = (await top(labelsMax)).filter((group) => group.share >= labeledShare)
+  return { table, labels, busiest: await top(busiestListed) }
 }
 
 export function Heat() {
@@ -80,7 +84,7 @@ export function Heat() {
         {tabs('Time window', Object.keys(spans), from ? '' : span, (id) => ({ span: id, from: undefined, to: undefined }))}
         <select aria-label="Node" value={node} onChange={(e) => change({ node: e.currentTarget.value })}>
           <option value="">all nodes</option>
-          {overview.value.data?.nodes?.map((n) => (
+          {members(overview.value.data ?? {}).map((n) => (
             <option key={n.standing.node.id} value={n.standing.node.id}>
               {nodeName(n.standing.node.id)}
             </option>
@@ -213,7 +217,11 @@ function Readout({ spot, amount, kind }: { spot: Spot; amount: (n: number) => st
         {num(column.revision) > 0 && <span class="soft"> · revision {column.revision}</span>}
       </p>
       <p>
-        {row.what && <>{row.what}: </>}
+        {row.what && (
+          <>
+            <Exact text={row.what} />:{' '}
+          </>
+        )}
         <Start of={row.start} />{' '}
         {end && (
           <>

@@ -1,24 +1,24 @@
 // The keys as a tree.
 
 import { useState } from 'preact/hooks'
-import { admin } from '../api'
+import { listKeys } from '../access'
 import { type Bytes, fromBase64, keyBytes, keyText, toBase64 } from '../bytes'
 import { usePoll } from '../data'
-import { AsOf, KeyText, Missing } from '../parts'
-import { change, href, route } from '../route'
+import { AsOf, KeyText, Missing, Pages } from '../parts'
+import { go, href, route } from '../route'
 import { num, size } from '../text'
-import type { KeysResponse as Data, KeyChild } from '../types'
+import type { KeyChild } from '../types'
 import { Value } from './value'
 
 const pageSize = 100
 const slash = 47
 
 export function Keys() {
-  const { prefix = '', after, key } = route.value.params
-  const keys = usePoll(`keys ${prefix} ${after}`, (s) =>
-    admin<Data>('keys', { prefix: toBase64(keyBytes(prefix)), after, limit: pageSize }, s),
-  )
+  const { prefix = '', after, key: chosen } = route.value.params
+  const keys = usePoll(`keys ${prefix} ${after}`, (s) => listKeys(keyBytes(prefix), after, pageSize, s))
   const data = keys.data
+  const isWholeKey = data?.children?.some((c) => !c.directory && c.key === toBase64(keyBytes(prefix)))
+  const key = chosen ?? (isWholeKey ? prefix : undefined)
   const [refreshes, setRefreshes] = useState(0)
   const refresh = () => {
     keys.reload()
@@ -41,20 +41,18 @@ export function Keys() {
             {data.children?.length ? (
               <ul class="tree" aria-label="Keys">
                 {data.children.map((c) => (
-                  <Child key={c.key} of={c} prefix={keyBytes(prefix)} now={key} />
+                  <Child key={`${c.key} ${c.directory}`} of={c} prefix={keyBytes(prefix)} now={key} sized={!data.partial} />
                 ))}
               </ul>
             ) : (
-              <p class="soft">{prefix ? 'No keys have this prefix.' : 'There are no keys.'}</p>
+              !data.partial && <p class="soft">{prefix ? 'No keys have this prefix.' : 'There are no keys.'}</p>
             )}
-            <nav class="pages" aria-label="Pages">
-              {after && <a href={href('keys', { prefix })}>first {pageSize}</a>}
-              {data.next && <a href={href('keys', { prefix, after: data.next })}>next {pageSize}</a>}
-            </nav>
+            {data.partial && <p class="soft">Only what your roles permit you to read is listed.</p>}
           </div>
         )}
         {key !== undefined && <Value key={key} name={key} refreshes={refreshes} />}
       </div>
+      <Pages now={after} next={data?.next} to={(after) => href('keys', { prefix, after })} />
     </>
   )
 }
@@ -82,12 +80,7 @@ function Crumbs({ prefix }: { prefix: string }) {
       <form
         onSubmit={(e) => {
           e.preventDefault()
-          change({
-            prefix: String(new FormData(e.currentTarget).get('prefix')),
-            after: undefined,
-            key: undefined,
-            rev: undefined,
-          })
+          go('keys', { prefix: String(new FormData(e.currentTarget).get('prefix')) })
         }}
       >
         <input
@@ -105,16 +98,18 @@ function Crumbs({ prefix }: { prefix: string }) {
   )
 }
 
-function Child({ of, prefix, now }: { of: KeyChild; prefix: Bytes; now: string | undefined }) {
+function Child({ of, prefix, now, sized }: { of: KeyChild; prefix: Bytes; now: string | undefined; sized: boolean }) {
   const bytes = fromBase64(of.key)
   const text = keyText(bytes)
-  const to = of.directory ? href('keys', { prefix: text }) : href('keys', { ...route.value.params, key: text, rev: undefined })
+  const to = of.directory
+    ? href('keys', { prefix: text })
+    : href('keys', { ...route.value.params, key: text, rev: undefined, base: undefined })
   return (
     <li>
       <a href={to} aria-current={text === now ? 'true' : undefined}>
         <span aria-hidden="true">{of.directory ? '▸' : ''}</span>
-        <KeyText text={keyText(bytes.subarray(prefix.length)) || 'the prefix itself'} />
-        <span class="num soft">{of.directory ? `~${size(of.bytes)}` : size(of.bytes)}</span>
+        <KeyText text={keyText(bytes.subarray(prefix.length)) || text} />
+        {sized && <span class="num soft">{of.directory ? `~${size(of.bytes)}` : size(of.bytes)}</span>}
       </a>
     </li>
   )

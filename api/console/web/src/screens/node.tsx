@@ -7,6 +7,7 @@ import { cpuUsed, diskShare, diskTone, labels, nameOf, rangeTone, toneOf } from 
 import { AsOf, Lacks, Link, Missing, Table, Tile } from '../parts'
 import { count, duration, micros, num, percent, plural, rate, size } from '../text'
 import type { MemoryResponse, NodeOverview, ProcessUsage, RangesResponse } from '../types'
+import { StopVerdict, stateOf } from './nodechange'
 import { RangeLink, Why } from './plan'
 import { rangeColumns } from './ranges'
 import { Faults } from './zones'
@@ -39,6 +40,7 @@ export function NodePage({ n, children }: { n: NodeOverview; children: preact.Co
       </AsOf>
       <Missing of={overview.value} />
       <Faults n={n} />
+      {stateOf(n) === 'NODE_DRAINING' && <StopVerdict n={n} />}
       <Usage n={n} />
       <div class="cards">
         <dl class="card facts">

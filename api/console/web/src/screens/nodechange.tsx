@@ -1,5 +1,6 @@
 // Draining, undraining and removing a node. Whether that is safe is for the server to say: this only shows its verdict.
 
+import { useState } from 'preact/hooks'
 import { admin } from '../api'
 import { Change, type Proposal, Sentences } from '../change'
 import { nodeName, overview, usePoll } from '../data'
@@ -68,25 +69,40 @@ async function propose(node: string, act: Act): Promise<Proposal> {
   return { lines: verdict.effects ?? [], warnings: verdict.warnings, refusal: verdict.refusal, run }
 }
 
+const changedTo: Record<NodeState, string> = {
+  NODE_UP: 'undrained',
+  NODE_DRAINING: 'drained',
+  NODE_LEAVING: 'decommissioned',
+  NODE_GONE: 'removed',
+}
+
 /** What has become of a node since its state was set. */
 function Outcome({ n, act }: { n: NodeOverview; act: Act }) {
   const name = nodeName(n.standing.node.id)
+  const [accepted] = useState(Date.now)
+  const isKnown = overview.value.at >= accepted
   if (stateOf(n) === 'NODE_GONE') return <p class="good">{name} was removed from the cluster.</p>
-  if (act.state === 'NODE_DRAINING') return <Draining n={n} />
-  if (act.state !== 'NODE_UP') return <p class="good">{act.accepted(name)}</p>
+  if (isKnown && stateOf(n) !== act.state) return <p class="warn">{`${name} was ${changedTo[stateOf(n)]} in the meantime.`}</p>
+  if (act.state === 'NODE_DRAINING') return <StopVerdict n={n} />
+  if (act.state !== 'NODE_UP' || !isKnown || overview.value.stale) return <p class="good">{act.accepted(name)}</p>
   if (n.standing.live) return <p class="good">{name} is back in service.</p>
   return <p class="warn">{name} is no longer drained, but it is still unreachable.</p>
 }
 
-/** Says whether a draining node can be stopped, for as long as the dialog is open. */
-function Draining({ n }: { n: NodeOverview }) {
+/** With the grace of a poll, a verdict lasts 3 s. */
+const verdictEvery = 1000
+
+/** Says whether a draining node can be stopped now. */
+export function StopVerdict({ n }: { n: NodeOverview }) {
   const node = n.standing.node.id
   const name = nodeName(node)
-  const read = (signal: AbortSignal) => verdictOn({ node, state: 'NODE_DRAINING' }, signal)
-  const { data: verdict, error } = usePoll(`drain ${node}`, read, 2000)
+  const { live } = n.standing
+  const read = async (signal: AbortSignal) => (live ? verdictOn({ node, state: 'NODE_DRAINING' }, signal) : undefined)
+  const { data: verdict, error, stale } = usePoll(`drain ${node} ${live}`, read, verdictEvery)
   const obstacle = error ?? verdict?.refusal
-  if (!n.standing.live) return <p>{name} is unreachable. Undrain it when it is back.</p>
+  if (!live) return <p>{name} is unreachable. Undrain it when it is back.</p>
   if (obstacle) return <Sentences lines={[`Do not stop ${name} now.`, sentence(obstacle)]} tone="error" />
+  if (stale) return <p class="warn">Do not stop {name} now: the cluster has not confirmed in time that it is safe.</p>
   if (!verdict?.safe_to_stop) {
     const leaders = num(verdict?.leaders)
     return (

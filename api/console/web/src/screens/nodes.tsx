@@ -4,10 +4,10 @@ import { nodeName, nodeOf, overview } from '../data'
 import { diskShare, diskTone, labels } from '../health'
 import { Acts, AsOf, Link, Meter, Missing, Table } from '../parts'
 import { change, go, route } from '../route'
-import { percent, plural, rate, size } from '../text'
+import { micros, percent, plural, rate, size } from '../text'
 import type { NodeOverview } from '../types'
 import { NodePage } from './node'
-import { NodeChange, stateOf } from './nodechange'
+import { NodeChange, StopVerdict, stateOf } from './nodechange'
 import { Why } from './plan'
 import { Faults } from './zones'
 
@@ -65,7 +65,9 @@ export function Nodes() {
             { head: 'Disk usage', cell: (n) => <Disk of={n} />, kind: 'num' },
             { head: 'Writes/s', cell: (n) => (n.standing.live ? rate(n.standing.writes) : '–'), kind: 'num' },
             { head: 'Reads/s', cell: (n) => (n.standing.live ? rate(n.standing.reads) : '–'), kind: 'num' },
-            { head: 'Version', cell: (n) => n.version || 'unknown' },
+            { head: 'CPU', cell: ({ standing: s }) => (s.live && s.used_cpus ? percent(s.used_cpus) : '–'), kind: 'num' },
+            { head: 'Latency', cell: ({ standing: s }) => (s.live && s.response_us ? micros(s.response_us) : '–'), kind: 'num' },
+            { head: 'Version', cell: (n) => n.version?.split('+')[0] || 'unknown' },
             {
               head: 'Actions',
               kind: 'acts',
@@ -75,7 +77,7 @@ export function Nodes() {
             },
           ]}
           detail={(n) =>
-            node === n.standing.node.id && (
+            node === n.standing.node.id ? (
               <div class="panel">
                 {act === 'why' ? (
                   <Why node={node} />
@@ -83,6 +85,8 @@ export function Nodes() {
                   <NodeChange key={act} n={n} act={act} close={() => open(node)(undefined)} />
                 )}
               </div>
+            ) : (
+              stateOf(n) === 'NODE_DRAINING' && <StopVerdict n={n} />
             )
           }
         />

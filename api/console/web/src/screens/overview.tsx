@@ -41,7 +41,8 @@ export function Overview() {
       <Missing of={polled} />
       {data && (
         <>
-          <Health data={data} stale={!!polled.error} />
+          {/* Responses are slow during an outage, when its problems are still the best headline. */}
+          <Health data={data} stale={!!polled.error || (!!polled.stale && !data.problems?.length)} />
           <Lacks lines={data.errors} />
           <Tiles data={data} />
           <div class="charts">
@@ -103,7 +104,9 @@ function Findings({ name, all }: { name: string; all: Problem[] | undefined }) {
       <ul>
         {all.map((p) => (
           <li key={p.text} class={p.severe ? 'severe' : ''}>
-            <span>{p.text}</span>
+            <span>
+              <Prose text={p.text} />
+            </span>
             {p.remedy && (
               <span class="soft">
                 <Prose text={p.remedy} />
@@ -245,7 +248,7 @@ function Rebalancing({ data }: { data: Data }) {
       )}
       {steps.slice(0, 3).map((s) => (
         <p key={`${s.range_id} ${s.kind}`}>
-          {s.text}{' '}
+          <Prose text={s.text} />{' '}
           <span class="soft">
             ({num(s.total_bytes) > 0 && `${percent(num(s.done_bytes) / num(s.total_bytes))}, `}
             {duration(s.since_ms)})
@@ -260,7 +263,7 @@ function Rebalancing({ data }: { data: Data }) {
       {next.map((n) => (
         <p key={n.text}>
           {num(n.in_ms) > 0 && <b>In {duration(n.in_ms)}: </b>}
-          {n.text}
+          <Prose text={n.text} />
           {num(n.takes_ms) > 0 && <span class="soft"> (takes about {duration(n.takes_ms)})</span>}
         </p>
       ))}
@@ -287,7 +290,10 @@ function Events({ data }: { data: Data }) {
       <ul class="events">
         {events.map((e) => (
           <li key={`${e.time_unix_ms} ${e.text}`}>
-            <time class="soft">{time(num(e.time_unix_ms), false)}</time> <span>{e.text}</span>
+            <time class="soft">{time(num(e.time_unix_ms), false)}</time>{' '}
+            <span>
+              <Prose text={e.text} />
+            </span>
           </li>
         ))}
       </ul>

@@ -166,7 +166,7 @@ function Past({ of }: { of: BalanceHistory }) {
         name="Recent changes"
         rows={(of.changes ?? []).slice(0, changesShown)}
         id={(c) => [c.time_unix_ms, c.range_id, c.text].join(' ')}
-        empty="No range has moved, split or merged."
+        empty="No range has moved, split, merged or had its leader transferred."
         columns={[
           { head: 'Time', cell: (c) => time(num(c.time_unix_ms)) },
           { head: 'Range', cell: (c) => <RangeLink id={c.range_id} />, kind: 'num' },
@@ -275,7 +275,9 @@ export function Why({ range, node }: { range?: string; node?: string }) {
     <div class="why" aria-live="polite">
       <Missing of={why} />
       {why.data?.lines?.map((l) => (
-        <p key={l}>{l}</p>
+        <p key={l}>
+          <Prose text={l} />
+        </p>
       ))}
     </div>
   )

@@ -1,17 +1,18 @@
 // The ranges of the cluster, from placement's memory, and what can be done with one.
 
-import { useState } from 'preact/hooks'
+import { useRef, useState } from 'preact/hooks'
 import { admin } from '../api'
-import { addressed, fromBase64, keyBytes, keyText, spanText, toBase64 } from '../bytes'
+import { addressed, compare, fromBase64, keyBytes, keyText, spanText, toBase64 } from '../bytes'
 import { Change, type Proposal } from '../change'
 import { isViewer, nodeName, nodeOf, overview, usePoll } from '../data'
 import { rangeTone } from '../health'
-import { Acts, AsOf, Bound, type Column, Key, KeysLink, Lacks, Link, Missing, SortBy, Table } from '../parts'
+import { Acts, AsOf, Bound, type Column, Exact, Key, KeysLink, Lacks, Link, Missing, Pages, SortBy, Table } from '../parts'
 import { change, href, route } from '../route'
 import { count, plural, rate, size } from '../text'
 import type {
   RangesResponse as Data,
   Descriptor,
+  PlanReply,
   RangeChangeResponse as RangeChange,
   RangeRow,
   RangeShowResponse,
@@ -21,10 +22,33 @@ import { Why } from './plan'
 const orders = ['key', 'load', 'size', 'problems'] as const
 const pageSize = 100
 
+/** The range that has absorbed another one, directly or through later merges, as far as the plan's history goes. */
+async function absorberOf(id: string, signal: AbortSignal): Promise<string | undefined> {
+  const whole = isViewer() ? {} : { history_since_unix_ms: '1' } // a viewer gets only the latest changes
+  const { history } = await admin<PlanReply>('plan', { history: true, ...whole }, signal)
+  const oldestFirst = history?.changes?.toReversed() ?? []
+  let holder = id
+  for (const c of oldestFirst) if (c.kind === 'merge' && c.others?.includes(holder)) holder = c.range_id ?? holder
+  return holder === id ? undefined : holder
+}
+
+/** Reads a page of ranges. A link to a range searches for its ID, which also matches keys, so that needs a closer look. */
+async function readRanges(body: { search: string }, linked: boolean, signal: AbortSignal): Promise<Data & { note?: string }> {
+  const find = async (search: string) => {
+    const page = await admin<Data>('ranges', { ...body, search }, signal)
+    return { page, own: page.ranges?.filter((r) => r.range.id === search) ?? [] }
+  }
+  const { page, own } = await find(body.search)
+  if (!linked || own.length > 0) return page
+  const absorber = await absorberOf(body.search, signal)
+  if (absorber) return { ranges: (await find(absorber)).own, note: `Range ${body.search} was merged into range ${absorber}.` }
+  return page.next ? page : { note: `Range ${body.search} does not exist. It may have been merged.` }
+}
+
 export function Ranges() {
   const { order = 'key', search = '', after, range } = route.value.params
   const body = { order: order.toUpperCase(), search, after, limit: pageSize }
-  const ranges = usePoll(`ranges ${JSON.stringify(body)}`, (s) => admin<Data>('ranges', body, s), 5000)
+  const ranges = usePoll(`ranges ${JSON.stringify(body)}`, (s) => readRanges(body, range === search && !after, s), 5000)
   const data = ranges.data
   const open = (id: string | undefined) => change({ range: id, do: undefined, at: undefined }, true)
   return (
@@ -43,6 +67,7 @@ export function Ranges() {
         )}
       </AsOf>
       <Missing of={ranges} />
+      {data?.note && <p>{data.note}</p>}
       {data && (
         <Table<RangeRow>
           name="Ranges"
@@ -70,10 +95,7 @@ export function Ranges() {
           detail={(r) => range === r.range.id && <Detail row={r} reload={ranges.reload} />}
         />
       )}
-      <nav class="pages" aria-label="Pages">
-        {after && <a href={href('ranges', { order, search })}>first page</a>}
-        {data?.next && <a href={href('ranges', { order, search, after: data.next })}>next {pageSize}</a>}
-      </nav>
+      <Pages now={after} next={data?.next} to={(after) => href('ranges', { order, search, after })} />
     </>
   )
 }
@@ -119,9 +141,15 @@ function What({ of }: { of: RangeRow }) {
   const [start, end] = [addressed(fromBase64(of.range.start)), addressed(fromBase64(of.range.end))]
   return (
     <span>
-      <bdi class="span">{spanText(of.what ?? '', start.key, end.key)}</bdi>
+      <bdi class="span">
+        <Exact text={spanText(of.what ?? '', start.key, end.key)} />
+      </bdi>
       {of.problem && <span class={`part ${rangeTone(of)}`}>{of.problem}</span>}
-      {of.doing && <span class="part soft">{of.doing}</span>}
+      {of.doing && (
+        <span class="part soft">
+          <Exact text={of.doing} />
+        </span>
+      )}
     </span>
   )
 }
@@ -153,20 +181,60 @@ function sentences(c: RangeChange): string[] {
   return [`Before: ${(c.before ?? []).map(text).join('; ')}.`, `After: ${(c.after ?? []).map(text).join('; ')}.`]
 }
 
-/** A change that the server has previewed, and makes with the same request. */
-function proposal(method: string, body: object, preview: RangeChange): Proposal {
-  const run = async () => (await admin<RangeChange>(method, body)).lines?.join(' ') || 'The operation has started.'
+/** A change that the server has previewed, and makes with the same request. `done` precedes the server's sentences. */
+function proposal(method: string, body: object, preview: RangeChange, done: string[] = []): Proposal {
+  const run = async () => {
+    const { lines = [] } = await admin<RangeChange>(method, body)
+    return [...done, ...lines].join(' ') || 'The operation has started.'
+  }
   return { lines: sentences(preview), run }
 }
 
 const previewOf = (method: string, body: object) => admin<RangeChange>(method, { ...body, preview: true })
 
-const propose = async (method: string, body: object) => proposal(method, body, await previewOf(method, body))
+async function proposeTransfer(range_id: string, to: string): Promise<Proposal> {
+  const body = { range_id, to, pin_seconds: pinSeconds }
+  const done = `The leadership of range ${range_id} was transferred to ${nodeName(to)}.`
+  return proposal('range/transfer', body, await previewOf('range/transfer', body), [done])
+}
+
+async function proposeMove(range_id: string, from: string, to: string): Promise<Proposal> {
+  const body = { range_id, from, to, pin_seconds: pinSeconds }
+  const hasMoved = ({ replicas = [] }: Descriptor) =>
+    replicas.some((r) => r.node === to && !r.learner) && !replicas.some((r) => r.node === from)
+  const done = `The replica has moved from ${nodeName(from)} to ${nodeName(to)}.`
+  return {
+    ...proposal('range/move', body, await previewOf('range/move', body)),
+    progress: <Job kind="move" range={range_id} isDone={hasMoved} done={done} />,
+  }
+}
 
 async function proposeMerge(d: Descriptor): Promise<Proposal> {
   const body = { range_id: d.id, align: true }
   const preview = await previewOf('range/merge', body)
-  return proposal('range/merge', { ...body, other: preview.before?.[1]?.id }, preview)
+  const [left, right] = preview.before ?? []
+  const hasGrown = (now: Descriptor) => compare(fromBase64(now.end), fromBase64(left?.end)) > 0
+  return {
+    ...proposal('range/merge', { ...body, other: right?.id }, preview),
+    progress: <Job kind="merge" range={d.id} isDone={hasGrown} done={`Range ${d.id} has absorbed range ${right?.id}.`} />,
+  }
+}
+
+/** Follows a job until it ends. The range then tells whether it has succeeded. */
+function Job(p: { kind: string; range: string; isDone: (d: Descriptor) => boolean; done: string }) {
+  const outcome = useRef<'done' | 'abandoned'>(undefined)
+  const read = async (signal: AbortSignal) => {
+    if (outcome.current) return outcome.current // later changes of the range are not this job's
+    const { jobs = [] } = await admin<PlanReply>('plan', {}, signal)
+    if (jobs.some((j) => j.kind === p.kind && j.range_id === p.range)) return 'running'
+    const { range } = await admin<RangeShowResponse>('range/show', { range_id: p.range }, signal)
+    outcome.current = range && p.isDone(range.range) ? 'done' : 'abandoned'
+    return outcome.current
+  }
+  const job = usePoll(`job ${p.range}`, read, 2000)
+  if (job.data === 'done') return <p class="good">{p.done}</p>
+  if (job.data === 'abandoned') return <p class="warn">The {p.kind} has ended without completing.</p>
+  return job.data && !job.error ? <p>The {p.kind} is in progress.</p> : <Missing of={job} />
 }
 
 /** A request to split names only a key, and the server splits whichever range has it. */
@@ -301,7 +369,7 @@ function Split({ d, ...ends }: { d: Descriptor } & Ends) {
           <button type="button" class="link" onClick={() => setKey(hinted)}>
             <Key of={keyBytes(hinted)} />
           </button>
-          . {hint.data?.why}
+          . <Exact text={hint.data?.why ?? ''} />
         </p>
       )}
     </Change>
@@ -337,7 +405,7 @@ function Lead({ row, ...ends }: { row: RangeRow } & Ends) {
       verb="Transfer"
       fields={to}
       {...ends}
-      look={() => (to ? propose('range/transfer', { range_id: id, to, pin_seconds: pinSeconds }) : undefined)}
+      look={() => (to ? proposeTransfer(id, to) : undefined)}
     >
       <Choice name="New leader" value={to} set={setTo} nodes={voters} />
     </Change>
@@ -357,7 +425,7 @@ function Move({ d, ...ends }: { d: Descriptor } & Ends) {
       verb="Move"
       fields={`${from} ${to}`}
       {...ends}
-      look={() => (from && to ? propose('range/move', { range_id: d.id, from, to, pin_seconds: pinSeconds }) : undefined)}
+      look={() => (from && to ? proposeMove(d.id, from, to) : undefined)}
     >
       <Choice name="From" value={from} set={setFrom} nodes={has} />{' '}
       <Choice name="to" value={to} set={setTo} nodes={others.filter((n) => !has.includes(n))} />

@@ -1,15 +1,15 @@
 // The placement rules, and how far the cluster follows them.
 
 import { admin } from '../api'
-import { fromText, keyText } from '../bytes'
+import { fromText } from '../bytes'
 import { usePoll } from '../data'
 import { ruleTone, weakestFirst } from '../health'
-import { AsOf, Link, Missing, Prose, Table } from '../parts'
+import { AsOf, Key, Link, Missing, Prose, Table } from '../parts'
 import { count, plural, size } from '../text'
 import type { FaultTolerance, PlanReply } from '../types'
 
 const listed = (labels: string[] | undefined) => labels?.join(', ') || <span class="soft">none</span>
-const keys = (prefix: string | undefined, rest: string) => (prefix ? <bdi class="key">{keyText(fromText(prefix))}</bdi> : rest)
+const keys = (prefix: string | undefined, rest: string) => (prefix ? <Key of={fromText(prefix)} /> : rest)
 
 /** The Rules page lists the rest. */
 const rulesShown = 6

@@ -3,7 +3,7 @@
 import { admin } from '../api'
 import { keyBytes, keyText, prefixEnd } from '../bytes'
 import { usePoll } from '../data'
-import { AsOf, type Column, KeysLink, Lacks, Link, Meter, Missing, SortBy, Table, Tile } from '../parts'
+import { AsOf, type Column, KeysLink, KeyText, Lacks, Link, Meter, Missing, SortBy, Table, Tile } from '../parts'
 import { change, href, route } from '../route'
 import {
   activeAdoptions,
@@ -160,7 +160,7 @@ function Usage({ of, resource }: { of: Tenant; resource: Resource }) {
 function Detail({ of }: { of: Tenant }) {
   const { prefix, load } = of
   const facts = {
-    Prefix: <bdi class="key">{prefix}</bdi>,
+    Prefix: <KeyText text={prefix} />,
     Users: of.users?.join(', ') ?? 'none',
     History: `readable from revision ${count(Math.max(1, num(of.floor)))}`,
     ...(load && {
