@@ -97,6 +97,7 @@ test('the overview is that of the command', async () => {
   await page.locator('.tile', { hasText: 'Tolerates' }).getByText('1 node').waitFor()
   await page.getByText('replication factor 3').waitFor()
   await page.getByText('No backups are scheduled').waitFor()
+  await page.getByText('History: retention off').waitFor()
   const { header } = await cluster.call('v3/maintenance/status')
   await page.getByText(`Cluster ${BigInt(header.cluster_id).toString(16)}`).waitFor()
   assert.equal(said.tolerance, 1)

@@ -112,6 +112,7 @@ export const overview = {
     rates: { writes: 1000 + i, reads: 2000 + i, write_p99_us: '7000' },
   })),
   backups: {
+    last_snapshot_unix_ms: String(now - 3 * 86_400_000),
     locations: [
       {
         location: 's3://backups/prod',

@@ -42,7 +42,9 @@ test('identity, tiles, zones, backups and advice', async (t) => {
   await has(zone('a'), '90.0 GiB of data') // the logical size, as in node list
   await has(zone('a'), '1,808 replicas, 602 leaders', 'sequencer', 'Link to n2 broken for 9s, relayed through n4')
   await has(zone('b'), 'Slow: log syncs take 480ms', 'unreachable for 41s')
-  await has(region(page, 'Backups'), 'On schedule', 'every 5m', 'revision 48,000,000, encrypted', 'Failing', 'permission denied')
+  const backups = region(page, 'Backups and history')
+  await has(backups, 'Last snapshot 3d ago', 'History: unknown')
+  await has(backups, 'On schedule', 'every 5m', 'revision 48,000,000, encrypted', 'Failing', 'permission denied')
   assert.equal(await region(page, 'Advice').locator('code').textContent(), 'pontoon balance settings replicas=5')
   await check(page, 'overview')
 })

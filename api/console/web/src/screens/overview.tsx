@@ -208,8 +208,9 @@ function Card({ name, children }: { name: string; children: ComponentChildren })
 
 function Backups({ data }: { data: Data }) {
   const locations = data.backups?.locations ?? []
+  const snapshot = num(data.backups?.last_snapshot_unix_ms)
   return (
-    <Card name="Backups">
+    <Card name="Backups and history">
       {!data.backups && <p class="soft">The backup state is unknown.</p>}
       {data.backups && locations.length === 0 && (
         <p>
@@ -233,6 +234,12 @@ function Backups({ data }: { data: Data }) {
           {l.error && <p class="bad">{l.error}</p>}
         </div>
       ))}
+      {snapshot > 0 && (
+        <p>
+          Last snapshot <Ago at={snapshot} />
+        </p>
+      )}
+      <p>History: {data.compaction?.text ?? 'unknown'}</p>
     </Card>
   )
 }
