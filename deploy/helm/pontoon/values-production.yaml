@@ -43,6 +43,7 @@ monitoring:
 
 config:
   # How far back watchers can resume, and pontoon keys undo reaches without a backup. Use 0 if kube-apiserver compacts.
+  # pontoon cluster retention overrides it without a rollout.
   auto-compaction-retention: 1h
   audit-stdout: true
   # The prefixes that hold secrets, separated by commas, or "" if there are none.
