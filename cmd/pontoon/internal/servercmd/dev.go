@@ -258,7 +258,7 @@ func devNode(o *devOptions, dir string, i int, layout *devLayout) (node.Config, 
 	cfg := node.Default()
 	cfg.Name = fmt.Sprintf("n%d", i+1)
 	cfg.DataDir = filepath.Join(dir, cfg.Name)
-	cfg.InitialClusterToken = "pontoon-dev"
+	cfg.InitialClusterToken = node.DevToken
 	cfg.JoinWithoutToken = true
 	cfg.Audit = cmp.Or(o.audit, cfg.Audit)
 	cfg.AutoCompaction = o.compaction

@@ -42,9 +42,9 @@ func (s *pastSource) restoreSettings(
 		} else if value := s.balanceOf(name, all[name], replicas); value != nil {
 			restored[name] = value
 			s.restored = append(s.restored, "rebalancing settings "+string(value))
-		} else if policy, ok := setting.ReadRetention(one, setting.RetentionPolicy{}); ok {
+		} else if restoresAsIs(name, all[name]) {
 			restored[name] = all[name]
-			s.restored = append(s.restored, retentionText(policy))
+			s.restored = append(s.restored, settingText(name, all[name]))
 		} else if portable := setting.Portable(one); len(job.Stopped(portable)) > 0 {
 			maps.Copy(restored, portable)
 		} else if strings.HasPrefix(name, gate.FenceSetting) && gate.CheckSetting(name, all[name]) == nil {
@@ -71,14 +71,29 @@ func fileSettingsLines(settings map[string][]byte, o *serverOptions) []string {
 	quotas := humanize.Count(quota.Count(settings), "quota")
 	rules := humanize.Count(len(rule.FromSettings(settings).All()), "placement rule")
 	restored := "Restored settings: " + quotas + ", " + rules
-	if policy, ok := setting.ReadRetention(settings, setting.RetentionPolicy{}); ok {
-		restored += ", " + retentionText(policy)
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		if restoresAsIs(name, settings[name]) {
+			restored += ", " + settingText(name, settings[name])
+		}
 	}
 	warnings := ruleWarnings(settings, max(len(o.cfg.InitialCluster), 1))
 	return slices.Concat([]string{restored}, warnings, scheduleWarnings(settings))
 }
 
-func retentionText(p setting.RetentionPolicy) string { return fmt.Sprintf("the retention (%v)", p) }
+// restoresAsIs reports whether a setting is valid, and applies in any cluster. Settings that share a prefix are left out, because
+// their number is limited.
+func restoresAsIs(name string, value []byte) bool {
+	record := setting.RecordOf(name)
+	return record.Name == name && record.Backup == setting.InAllCopies && len(value) > 0 && setting.Check(name, value) == nil
+}
+
+// settingText names a restored setting in the report.
+func settingText(name string, value []byte) string {
+	if policy, ok := setting.ReadRetention(map[string][]byte{name: value}, setting.RetentionPolicy{}); ok {
+		return fmt.Sprintf("the retention (%v)", policy)
+	}
+	return fmt.Sprintf("the cluster setting %q", name)
+}
 
 // scheduleWarnings names the backup schedules that the new cluster gets as stopped ones.
 func scheduleWarnings(settings map[string][]byte) (lines []string) {
