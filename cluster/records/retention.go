@@ -19,7 +19,10 @@ func (s *Service) RetentionSet(ctx context.Context, _ setting.Caller, r *pontoon
 	chosen := slices.DeleteFunc([]bool{r.PeriodMs != 0, r.Revisions != 0, r.Off, r.UseFlags}, func(is bool) bool { return !is })
 	overflows := policy.Period.Milliseconds() != r.PeriodMs
 	tooShort := r.PeriodMs != 0 && policy.Period < time.Second
-	if len(chosen) != 1 || overflows || tooShort || r.Revisions < 0 {
+	if len(chosen) > 1 {
+		return nil, invalid("invalid retention: a duration, a number of revisions, off and default exclude each other; give only one")
+	}
+	if len(chosen) == 0 || overflows || tooShort || r.Revisions < 0 {
 		return nil, invalid("invalid retention: expected one of a duration from 1s to 292 years, a positive number of revisions, off and default")
 	}
 	// The commit needs the feature too, but a preview must fail where the change would.
@@ -40,8 +43,10 @@ func (s *Service) RetentionSet(ctx context.Context, _ setting.Caller, r *pontoon
 			return nil
 		}
 		d.say("Retention: %s -> %s", before, after)
-		if !r.Off {
-			d.say("Older history may be compacted at once. Reads, watches and pontoon keys undo cannot reach it afterwards.")
+		if r.Off {
+			d.say("The history grows until a client compacts it.")
+		} else {
+			d.say("History that is older than the new retention may be compacted at once. Reads, watches and pontoon keys undo cannot reach it afterwards.")
 		}
 		return nil
 	})
