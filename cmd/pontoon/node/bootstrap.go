@@ -89,6 +89,11 @@ func (c *Config) dialer() bootstrap.Dialer {
 // they have been probed for data.
 func (n *Node) bootstrapCluster() error {
 	commit := func() error {
+		if n.boot.Plan.EnablesAuth {
+			if _, err := n.cfg.readRootPassword(); err != nil {
+				return err
+			}
+		}
 		if err := n.boot.Commit(); err != nil {
 			return err
 		}

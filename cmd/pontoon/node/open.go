@@ -135,7 +135,7 @@ func (e *engines) prepareBootstrap(h *bootstrap.History) (*bootstrap.Bootstrappe
 	if err := h.Check(flags, plan); err != nil {
 		return nil, err
 	}
-	if plan.EnablesAuth {
+	if plan.EnablesAuth && !e.cfg.SameForAll() { // otherwise the node may yet find a cluster to join, and need no password
 		if _, err := e.cfg.readRootPassword(); err != nil {
 			return nil, err
 		}

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
@@ -103,6 +104,38 @@ func TestJoinWithOtherAuthFlag(t *testing.T) {
 				t.Errorf("%s does not have the cluster's root", m.cfg.Name)
 			}
 		}
+	})
+}
+
+// TestRejoinWithoutPasswordFile: the file may be deleted once the cluster runs. A listed node that loses its disk still rejoins.
+func TestRejoinWithoutPasswordFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPods(t, 3)
+		for _, m := range p.ms {
+			m.cfg.InitialClusterToken = "secret"
+			m.setRootPassword("first")
+		}
+		p.startOnly(p.ms)
+		m := p.ms[2]
+		id := m.n.ID()
+		p.stop(m)
+		p.giveUp(id)
+		m.cfg.FS = vfs.NewMem()
+		m.cfg.InitialRootPasswordFile += ".deleted"
+		if p.startOnly(p.ms[2:]); !m.acceptsRoot("first") {
+			t.Error("the node does not have the cluster's root")
+		}
+	})
+}
+
+// TestBootstrapWithoutPasswordFile: a node that finds no cluster to join does need the file.
+func TestBootstrapWithoutPasswordFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPods(t, 3)
+		m := p.ms[0]
+		m.cfg.Join = m.cfg.Join[:1]
+		m.cfg.InitialRootPasswordFile = filepath.Join(t.TempDir(), "missing")
+		wantError(t, p.run(m), "check that the file exists")
 	})
 }
 
