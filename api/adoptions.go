@@ -93,11 +93,7 @@ func (e exports) Snapshot(ctx context.Context, o backup.Options, use func(*backu
 		prefix = string(o.Tenant.Prefix)
 	}
 	if prefix == "" {
-		err := e.Backup.Snapshot(ctx, o, use)
-		if err == nil {
-			e.svc.admin.NoteSnapshot(ctx)
-		}
-		return err
+		return e.Backup.Snapshot(ctx, o, use)
 	}
 	export := e.svc.adoptions.Export(prefix, o.AllowStale)
 	if err := e.check(ctx, export); err != nil {

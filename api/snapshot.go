@@ -67,7 +67,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 	default:
 		return rpctypes.ErrGRPCPermissionDenied
 	}
-	return d.run(ctx, func(ctx context.Context, offer offerFunc[*pb.SnapshotResponse]) error {
+	err := d.run(ctx, func(ctx context.Context, offer offerFunc[*pb.SnapshotResponse]) error {
 		return exports{s.svc.backup, s.svc}.Snapshot(ctx, options, func(snap *backup.Snapshot) error {
 			remaining := snap.Size
 			return sendFile(snap, 0, messageBytes, func(blob []byte) error {
@@ -76,6 +76,10 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 			})
 		})
 	})
+	if err == nil && options.Tenant == nil {
+		s.svc.admin.NoteSnapshot(ctx)
+	}
+	return err
 }
 
 // Hash implements etcdserverpb.MaintenanceServer.
@@ -142,7 +146,7 @@ func (s *adminServer) SnapshotSave(
 	o := backup.Options{Resume: r.Resume, Keep: true, AllowStale: r.AllowStale, Progress: read.Store, Abort: abort}
 	o.Waiting = func(reason string) { waiting.Store(&reason) }
 	o.Scope = backup.Scope{Prefix: string(r.Prefix), Namespace: r.Namespace}
-	return d.run(ctx, func(ctx context.Context, offer offerFunc[*pontoonpb.SnapshotSaveResponse]) error {
+	err := d.run(ctx, func(ctx context.Context, offer offerFunc[*pontoonpb.SnapshotSaveResponse]) error {
 		return exports{s.svc.backup, s.svc}.Snapshot(ctx, o, func(snap *backup.Snapshot) error {
 			description := &pontoonpb.SnapshotSaveResponse{
 				Id: snap.ID, Revision: int64(snap.Revision), Size: snap.Size, Contents: snap.Contents,
@@ -162,6 +166,10 @@ func (s *adminServer) SnapshotSave(
 			})
 		})
 	})
+	if err == nil && len(r.Prefix) == 0 {
+		s.svc.admin.NoteSnapshot(ctx)
+	}
+	return err
 }
 
 // sendFile sends a snapshot's file from an offset on.

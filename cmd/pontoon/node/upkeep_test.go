@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"io"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -23,6 +24,17 @@ type discardedSnapshot struct {
 
 func (d discardedSnapshot) Context() context.Context                 { return d.ctx }
 func (discardedSnapshot) Send(*pontoonpb.SnapshotSaveResponse) error { return nil }
+
+// brokenSnapshot is the stream of a client whose connection breaks during the file's only message.
+type brokenSnapshot struct{ discardedSnapshot }
+
+func (brokenSnapshot) Send(m *pontoonpb.SnapshotSaveResponse) error {
+	if len(m.Data) == 0 {
+		return nil
+	}
+	time.Sleep(time.Second)
+	return io.ErrClosedPipe
+}
 
 // TestAdviceEndsWithItsRemedy steps the wall clock of a cluster that nobody looks after.
 func TestAdviceEndsWithItsRemedy(t *testing.T) {
@@ -72,6 +84,8 @@ func TestAdviceEndsWithItsRemedy(t *testing.T) {
 			must(n.Admin().RetentionSet(ctx, &pontoonpb.RetentionSetRequest{PeriodMs: 3_600_000}))
 			must(nil, n.Admin().SnapshotSave(&pontoonpb.SnapshotSaveRequest{Prefix: []byte("a")}, discardedSnapshot{ctx: ctx}))
 			expect("with a retention, and a snapshot of a prefix", "none", problem.NoBackup)
+			wantError(t, n.Admin().SnapshotSave(&pontoonpb.SnapshotSaveRequest{}, brokenSnapshot{discardedSnapshot{ctx: ctx}}), "closed pipe")
+			expect("after a failed snapshot", "none", problem.NoBackup)
 			must(nil, n.Admin().SnapshotSave(&pontoonpb.SnapshotSaveRequest{}, discardedSnapshot{ctx: ctx}))
 			expect("after a snapshot", "snapshot 1s ago")
 
