@@ -44,7 +44,7 @@ func (p *pastState) save(ctx context.Context, o *Options, use func(*backup.Snaps
 		FS: o.FS, Dir: o.FS.PathJoin(p.v.copies[0].cfg.DataDir, "salvage"), Logger: o.Logger, Cluster: p, Leases: p.leases,
 		Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil }, // a restore names its own
 		Auth: func(context.Context) (etcdfile.Auth, error) {
-			users, err := etcddir.SaveUsers(p.users())
+			users, err := etcddir.SaveUsers(p.v.usersCopy())
 			return saved.At(users, p.rewound.Revision), err
 		},
 	}))
@@ -54,8 +54,8 @@ func (p *pastState) save(ctx context.Context, o *Options, use func(*backup.Snaps
 	return errors.Join(service.Snapshot(ctx, backup.Options{Progress: o.Progress}, use), service.Close())
 }
 
-func (p *pastState) users() *auth.Copy {
-	return (*auth.Copy)(nil).With(p.v.users.Since(0, false))
+func (v *survivors) usersCopy() *auth.Copy {
+	return (*auth.Copy)(nil).With(v.users.Since(0, false))
 }
 
 func (*pastState) PutHold(context.Context, uint64, time.Duration, string) (ids.Revision, error) {

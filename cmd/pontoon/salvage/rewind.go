@@ -197,10 +197,10 @@ func (v *survivors) rewind(ctx context.Context, s *Survey, oneMoment bool) (*pas
 		}
 	}
 	past := &pastState{v: v, rewound: r, attached: map[int64]bool{}}
-	if err := v.limit(r, past.users().Tenants()); err != nil {
+	if err := v.limit(r, v.usersCopy().Tenants()); err != nil {
 		return nil, err
 	}
-	r.warnOfLaterTenants(past.users().Tenants())
+	r.warnOfLaterTenants(v.usersCopy().Tenants())
 	if r.Dropped, err = v.countWritesAfter(r.Revision); err != nil {
 		return nil, err
 	}

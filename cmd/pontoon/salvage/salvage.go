@@ -38,6 +38,9 @@ const standstill = time.Minute
 var errUsersLost = errors.New("no directory has the users and roles, so anyone could read and write the restored keys: " +
 	"add the directory of a node with a replica of the placement group, or pass --without-auth")
 
+var errNeverServed = errors.New("the data is from before the new cluster stored root's password, so it has no client's writes: " +
+	"start the other nodes, or create the cluster again in empty data directories")
+
 var errStandstill = errors.New("failed to read the copies: no progress for a minute; --verbose shows why")
 
 // Save passes a snapshot of the data in the directories to use. It works on copies, and removes them at the
@@ -64,6 +67,9 @@ func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err
 	v, err := findSurvivors(ctx, copies)
 	if err != nil {
 		return err
+	}
+	if v.usersCopy().NeedsRootPassword() { // the copies would never become ready
+		return errNeverServed
 	}
 	s, err := v.survey()
 	if err != nil {
