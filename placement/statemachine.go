@@ -96,6 +96,10 @@ func (s stateMachine) proposeOne(g *multiraft.Group, p proposal) {
 		s.proposeNodeStates(g, p)
 		return
 	}
+	if p.command.GetAuth().GetMethod() == addTokenKey {
+		s.proposeTokenKey(g, p)
+		return
+	}
 	s.proposeCommand(g, p)
 }
 

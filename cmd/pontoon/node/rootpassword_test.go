@@ -222,6 +222,22 @@ func TestImportWithAuthFlag(t *testing.T) {
 	}
 }
 
+// TestLateTokenKey: after an import with auth enabled, a node's proposal of a token key arrives once root has disabled auth.
+func TestLateTokenKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := machines(t, 1)[0]
+		checked(Import(t.Context(), m.cfg, pastOf{revision: 40, auth: savedUsers(t)}, nil))
+		m.restart()
+		checked(m.n.users.Change(t.Context(), &pontoonpb.AuthCommand{Caller: &pontoonpb.AuthCaller{Internal: true}, Method: "AuthDisable"}))
+		if err := m.n.client.AddTokenKey(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if checked(m.n.users.Save(t.Context())).Enabled {
+			t.Error("the proposal has enabled auth again")
+		}
+	})
+}
+
 // TestAuthFlagAfterImportHasStarted: the initial state of the first start is still there, and has auth disabled.
 func TestAuthFlagAfterImportHasStarted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -130,24 +130,30 @@ func (u *Cache) First(ctx context.Context, rootHash RootHash) error {
 	if err != nil || !c.NeedsTokenKey() {
 		return err
 	}
-	command := &pontoonpb.AuthCommand{
-		Caller: &pontoonpb.AuthCaller{Internal: true, TimeUnix: time.Now().Unix()},
-		Method: "AuthEnable", TokenKey: auth.NewTokenKey(),
-	}
 	if c.NeedsRootPassword() {
-		hash, err := rootHash(ctx)
-		if err != nil {
-			return err
-		}
-		request := &pb.AuthUserChangePasswordRequest{HashedPassword: base64.StdEncoding.EncodeToString(hash)}
-		command.Method = "AuthInitialize"
-		if command.Request, err = proto.Marshal(request); err != nil {
-			return err
-		}
+		err = u.initialize(ctx, rootHash)
+	} else {
+		err = u.client.AddTokenKey(ctx)
 	}
-	if _, err = u.Change(ctx, command); err == nil {
+	if err == nil {
 		_, err = u.current(ctx)
 	}
+	return err
+}
+
+func (u *Cache) initialize(ctx context.Context, rootHash RootHash) error {
+	hash, err := rootHash(ctx)
+	if err != nil {
+		return err
+	}
+	request, err := proto.Marshal(&pb.AuthUserChangePasswordRequest{HashedPassword: base64.StdEncoding.EncodeToString(hash)})
+	if err != nil {
+		return err
+	}
+	_, err = u.Change(ctx, &pontoonpb.AuthCommand{
+		Caller: &pontoonpb.AuthCaller{Internal: true, TimeUnix: time.Now().Unix()},
+		Method: "AuthInitialize", Request: request, TokenKey: auth.NewTokenKey(),
+	})
 	return err
 }
 
