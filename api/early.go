@@ -142,7 +142,7 @@ func (s *Server) holdOwner(ctx context.Context, method string) error {
 }
 
 // earlyUnary is holdOwner, and also restricts the JSON admin API. A starting node may not have read the users yet, and
-// then cannot know that auth is enabled. So it serves only the overview, without keys.
+// then cannot know that auth is enabled. So it serves at most the overview, without keys.
 func (s *Server) earlyUnary(next grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		if err := s.holdOwner(ctx, info.FullMethod); err != nil {
@@ -151,7 +151,7 @@ func (s *Server) earlyUnary(next grpc.UnaryServerInterceptor) grpc.UnaryServerIn
 		switch {
 		case s.isReady() || guard.FromOwner(ctx) || s.svc.guard.On():
 			return next(ctx, req, info, handler)
-		case info.FullMethod == pontoonpb.Admin_Overview_FullMethodName:
+		case info.FullMethod == pontoonpb.Admin_Overview_FullMethodName && !s.cfg.NoEarlyOverview:
 			return guard.RedactResult(next(ctx, req, info, handler))
 		}
 		return nil, status.Error(codes.Unavailable, errStarting.Error())

@@ -81,6 +81,8 @@ type ServerConfig struct {
 	// Ready is closed once the node can serve clients. Until then, only probes and metrics are
 	// served.
 	Ready <-chan struct{}
+	// NoEarlyOverview withholds the overview until the node has read the users.
+	NoEarlyOverview bool
 	// Trace and TraceStream are optional interceptors that run inside the server's own.
 	Trace       grpc.UnaryServerInterceptor
 	TraceStream grpc.StreamServerInterceptor

@@ -317,6 +317,9 @@ func (f *frontend) newServer() (*api.Server, error) {
 		GRPCGo: c.ClientTransport == TransportGRPCGo,
 		Logger: f.n.log, Registerer: c.Registerer, ExtensiveMetrics: c.ExtensiveMetrics,
 	}
+	// A cluster that starts with auth serves no anonymous client. One with a certificate may see why the node waits.
+	admitsAnonymous := !c.clientsNeedCertificate() || slices.ContainsFunc(slices.Concat(c.ClientListeners, c.HTTPListeners), acceptsPlaintext)
+	cfg.NoEarlyOverview = c.InitialRootPasswordFile != "" && admitsAnonymous
 	if f.tracer != nil {
 		cfg.Trace, cfg.TraceStream, cfg.Sampler = f.tracer.Unary, f.tracer.Stream, f.tracer
 	}
@@ -338,6 +341,11 @@ func (f *frontend) stuck() error { return errors.Join(f.n.groups.Stuck(), f.n.pl
 func secure(l net.Listener) bool {
 	s, ok := l.(*Listener)
 	return ok && (s.Secure() || s.Both)
+}
+
+func acceptsPlaintext(l net.Listener) bool {
+	s, ok := l.(*Listener)
+	return !ok || !s.Secure() || s.Both
 }
 
 // start opens the client listeners, unless the node is headless. Health probes are served at once, and clients once the

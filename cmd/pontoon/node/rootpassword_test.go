@@ -3,6 +3,7 @@ package node
 import (
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -86,6 +87,19 @@ func TestStartWithAuth(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestNoOverviewBeforeAuth: the node waits for its peers, and has not read the users.
+func TestNoOverviewBeforeAuth(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := machines(t, 3)[0]
+		m.setRootPassword("secret")
+		m.listenInMemory()
+		m.start()
+		if code, body := m.request(http.MethodPost, "/pontoon/v1/overview"); code != http.StatusServiceUnavailable {
+			t.Errorf("an anonymous client got %d %s", code, body)
+		}
+	})
 }
 
 // TestJoinWithOtherAuthFlag: the cluster's state counts, whatever the flag of a later node says.
