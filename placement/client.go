@@ -103,6 +103,9 @@ func (c *Client) NoteTerm(term uint64) (greatest uint64) { return c.session.Note
 // Current returns the greatest current revision that any response has carried. All revisions issued later are greater.
 func (c *Client) Current() ids.Revision { return c.session.Current() }
 
+// CurrentInEpoch returns Current and Known of one moment. Separate calls could have a failover between them.
+func (c *Client) CurrentInEpoch() (ids.Revision, uint64) { return c.session.CurrentInEpoch() }
+
 // Floor returns the newest compaction revision that this node has seen, or -1 before the first compaction.
 func (c *Client) Floor() ids.Revision { return c.session.Floor() }
 

@@ -190,6 +190,13 @@ func (s *Session) now() time.Duration { return time.Since(s.born) }
 // Known returns the newest epoch seen.
 func (s *Session) Known() uint64 { return s.known.Load() }
 
+// CurrentInEpoch returns Current and Known of one moment.
+func (s *Session) CurrentInEpoch() (ids.Revision, uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.Current(), s.Known()
+}
+
 // NoteTerm records a term of the placement group, and returns the greatest one seen.
 func (s *Session) NoteTerm(term uint64) (greatest uint64) {
 	for {

@@ -20,8 +20,8 @@ import (
 
 // Placement is the part of *placement.Client that a Compactor uses.
 type Placement interface {
-	Known() uint64 // the sequencer's epoch
-	Current() ids.Revision
+	// CurrentInEpoch returns the current revision, and the sequencer's epoch that it belongs to.
+	CurrentInEpoch() (ids.Revision, uint64)
 	Floor() ids.Revision
 	SequencerNode() ids.NodeID
 	FollowSettings(prefixes ...string) func(context.Context) (map[string][]byte, error)
@@ -82,9 +82,7 @@ func (c *Compactor) Run(ctx context.Context) {
 
 // sample notes the current revision. It returns false if the sequencer has not answered yet.
 func (c *Compactor) sample() bool {
-	// The revision is read first: with the epoch of before a failover, it would hide the gap.
-	rev := c.cfg.Placement.Current()
-	epoch := c.cfg.Placement.Known()
+	rev, epoch := c.cfg.Placement.CurrentInEpoch()
 	if rev == 0 || epoch == 0 {
 		return false
 	}

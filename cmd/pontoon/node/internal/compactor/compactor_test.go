@@ -28,10 +28,9 @@ type model struct {
 
 func newModel() *model { return &model{epoch: 1, current: 1, written: []ids.Revision{1}} }
 
-func (m *model) Known() uint64             { return m.epoch }
-func (m *model) Current() ids.Revision     { return m.current }
-func (m *model) Floor() ids.Revision       { return m.floor }
-func (m *model) SequencerNode() ids.NodeID { return 1 }
+func (m *model) CurrentInEpoch() (ids.Revision, uint64) { return m.current, m.epoch }
+func (m *model) Floor() ids.Revision                    { return m.floor }
+func (m *model) SequencerNode() ids.NodeID              { return 1 }
 
 func (m *model) FollowSettings(...string) func(context.Context) (map[string][]byte, error) {
 	return func(context.Context) (map[string][]byte, error) { return m.copied, nil }
