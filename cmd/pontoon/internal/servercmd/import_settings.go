@@ -70,14 +70,15 @@ func fileSettingsLines(settings map[string][]byte, o *serverOptions) []string {
 	}
 	quotas := humanize.Count(quota.Count(settings), "quota")
 	rules := humanize.Count(len(rule.FromSettings(settings).All()), "placement rule")
-	restored := "Restored settings: " + quotas + ", " + rules
+	restored := []string{quotas, rules}
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		if restoresAsIs(name, settings[name]) {
-			restored += ", " + settingText(name, settings[name])
+			restored = append(restored, settingText(name, settings[name]))
 		}
 	}
 	warnings := ruleWarnings(settings, max(len(o.cfg.InitialCluster), 1))
-	return slices.Concat([]string{restored}, warnings, scheduleWarnings(settings))
+	summary := "Restored settings: " + strings.Join(restored, ", ")
+	return slices.Concat([]string{summary}, warnings, scheduleWarnings(settings))
 }
 
 // restoresAsIs reports whether a setting is valid, and applies in any cluster. Settings that share a prefix are left out, because
