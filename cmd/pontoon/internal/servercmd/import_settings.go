@@ -85,7 +85,11 @@ func fileSettingsLines(settings map[string][]byte, o *serverOptions) []string {
 // their number is limited.
 func restoresAsIs(name string, value []byte) bool {
 	record := setting.RecordOf(name)
-	return record.Name == name && record.Backup == setting.InAllCopies && len(value) > 0 && setting.Check(name, value) == nil
+	sharesPrefix := record.Name != name
+	if sharesPrefix || record.Backup != setting.InAllCopies {
+		return false
+	}
+	return len(value) > 0 && setting.Check(name, value) == nil
 }
 
 // settingText names a restored setting in the report.

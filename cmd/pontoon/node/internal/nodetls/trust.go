@@ -187,7 +187,9 @@ func (ts *Trusts) SetUpPeers(cfg *grpcnet.Config, secure bool, rejected func(net
 	if err != nil {
 		return err
 	}
-	ts.Peer, cfg.ClientTLS, cfg.PrepareDial = trust, dial, trust.Client
+	ts.Peer = trust
+	cfg.ClientTLS = dial
+	cfg.PrepareDial = trust.Client
 	if !secure {
 		return nil
 	}
@@ -195,7 +197,8 @@ func (ts *Trusts) SetUpPeers(cfg *grpcnet.Config, secure bool, rejected func(net
 	if err != nil {
 		return err
 	}
-	cfg.ServerTLS, cfg.Listener = trust.Server(server, ts.admitPeer(dial)), tlsserve.Tracked(cfg.Listener)
+	cfg.ServerTLS = trust.Server(server, ts.admitPeer(dial))
+	cfg.Listener = tlsserve.Tracked(cfg.Listener)
 	cfg.OnHandshakeError = rejected
 	return nil
 }
