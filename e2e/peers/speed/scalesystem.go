@@ -184,6 +184,12 @@ func (r *runningSystem) place(t *throttled) {
 	for i, p := range parts {
 		t.command("range", "transfer-leader", fmt.Sprint(ranges[i]), "--to", t.Nodes[p.leader].Name, "--yes")
 	}
+	// The rules would keep the placement group from deciding batches of Txns, unlike in a store that is only split.
+	remove := []string{"rule", "remove", "--yes"}
+	for i := range parts {
+		remove = append(remove, partPrefix(i))
+	}
+	t.command(remove...)
 }
 
 // placedRanges returns the range of each part, or nil unless they all have their replicas.
