@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -182,6 +183,11 @@ func (n *Node) AddFlags(args ...string) { n.args = append(n.args, args...) }
 
 // Start starts the node's process.
 func (n *Node) Start() error { return n.run(exec.Command(n.bin, n.args...)) }
+
+// ImportCommand returns `pontoon import` with the node's flags.
+func (n *Node) ImportCommand(ctx context.Context, args ...string) *exec.Cmd {
+	return exec.CommandContext(ctx, n.bin, slices.Concat([]string{"import"}, args, n.args)...)
+}
 
 // run starts a command as the node's process.
 func (n *Node) run(cmd *exec.Cmd) error {

@@ -137,7 +137,7 @@ func connect(t *testing.T, n *Node) *clientv3.Client {
 func (n *Node) importPeak(ctx context.Context, t *testing.T, args ...string) (peak int64) {
 	t.Helper()
 	var out bytes.Buffer
-	cmd := exec.CommandContext(ctx, n.bin, append(append([]string{"import"}, args...), n.args...)...)
+	cmd := n.ImportCommand(ctx, args...)
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

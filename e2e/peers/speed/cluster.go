@@ -38,6 +38,25 @@ func (o *options) start(name, store string, nodes int, splits string, more ...st
 
 // launch is start with only these flags, and those of the command line.
 func (o *options) launch(name, store string, nodes int, flags []string) (*cluster, error) {
+	c, err := o.prepare(name, store, nodes, flags)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.connect(); err != nil {
+		c.Stop()
+		return nil, err
+	}
+	if store == "pontoon" {
+		c.recordSize = sync.OnceFunc(func() { o.recordSize(c) })
+	}
+	if store != "etcd" && o.settings != "" {
+		c.command(append([]string{"balance", "settings", "--yes"}, strings.Fields(o.settings)...)...)
+	}
+	return c, nil
+}
+
+// prepare returns a cluster whose nodes have not started.
+func (o *options) prepare(name, store string, nodes int, flags []string) (*cluster, error) {
 	bin, err := o.program(store)
 	if err != nil {
 		return nil, err
@@ -63,16 +82,6 @@ func (o *options) launch(name, store string, nodes int, flags []string) (*cluste
 	}
 	for i, n := range c.Nodes {
 		n.AddFlags(o.zoneFlags(store, i)...)
-	}
-	if err := c.connect(); err != nil {
-		c.Stop()
-		return nil, err
-	}
-	if store == "pontoon" {
-		c.recordSize = sync.OnceFunc(func() { o.recordSize(c) })
-	}
-	if store != "etcd" && o.settings != "" {
-		c.command(append([]string{"balance", "settings", "--yes"}, strings.Fields(o.settings)...)...)
 	}
 	return c, nil
 }

@@ -84,7 +84,7 @@ func (r *coldRun) loadedValue(i int) string {
 }
 
 func (r *coldRun) userBytes(puts int) float64 {
-	return float64(puts * (len(capacityKey(0)) + r.o.value))
+	return float64(puts * (len(coldKey(0)) + r.o.value))
 }
 
 // loadKeys writes ascending keys until it has -size, or -load-time has passed. It compacts once a minute.
@@ -122,7 +122,7 @@ func (r *coldRun) loadKeys() {
 func (r *coldRun) loadBatch(cl *clientv3.Client, first int) {
 	var ops []clientv3.Op
 	for i := first; i < min(first+fillBatch, r.o.size); i++ {
-		ops = append(ops, clientv3.OpPut(capacityKey(i), r.loadedValue(i)))
+		ops = append(ops, clientv3.OpPut(coldKey(i), r.loadedValue(i)))
 	}
 	var err error
 	await(5*time.Minute, func() bool {
@@ -255,4 +255,15 @@ func (r *coldRun) restartNode(load *coldLoad, baseline *counters) {
 	baseline.written -= lost.written
 	baseline.collected -= lost.collected
 	baseline.elections += countersOf(r.Nodes...).elections - elections
+}
+
+// coldKey rises with i. As in any bulk load, key order saves most of the engine's compactions.
+func coldKey(i int) string { return fmt.Sprintf("c/%013d", i) }
+
+// peakMemory returns the highest resident memory that one of the nodes has had, in MiB.
+func (b *bench) peakMemory(nodes []*proc.Node) (peak float64) {
+	for _, n := range nodes {
+		peak = max(peak, must(procField(n, "status", "VmHWM"))/1024)
+	}
+	return peak
 }

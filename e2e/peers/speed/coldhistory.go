@@ -104,7 +104,7 @@ func (h *coldHistory) verify() error {
 		}
 	}
 	for _, page := range h.pages {
-		want := int64(h.keys - sort.Search(h.keys, func(i int) bool { return capacityKey(i) >= page.key }))
+		want := int64(h.keys - sort.Search(h.keys, func(i int) bool { return coldKey(i) >= page.key }))
 		for _, c := range h.changes {
 			if c.revision <= page.revision && c.key >= page.key {
 				want += c.count

@@ -15,16 +15,16 @@ func TestColdHistory(t *testing.T) {
 	for name, fault := range map[string]func(*coldHistory){
 		"none":            func(*coldHistory) {},
 		"missed event":    func(h *coldHistory) { h.acknowledged(8) },
-		"reordered event": func(h *coldHistory) { put(h, capacityKey(2), 6, loaded) },
-		"stale prev_kv":   func(h *coldHistory) { put(h, capacityKey(1), 8, loaded) },
-		"missing prev_kv": func(h *coldHistory) { put(h, capacityKey(2), 8, nil) },
-		"wrong count":     func(h *coldHistory) { h.listed(keyCount{capacityKey(4), 6, 7}) },
+		"reordered event": func(h *coldHistory) { put(h, coldKey(2), 6, loaded) },
+		"stale prev_kv":   func(h *coldHistory) { put(h, coldKey(1), 8, loaded) },
+		"missing prev_kv": func(h *coldHistory) { put(h, coldKey(2), 8, nil) },
+		"wrong count":     func(h *coldHistory) { h.listed(keyCount{coldKey(4), 6, 7}) },
 	} {
 		h := newColdHistory(10, 5, func(int) string { return "loaded" })
-		put(h, capacityKey(1), 6, loaded)
-		put(h, capacityKey(5)+"+", 7, nil)
+		put(h, coldKey(1), 6, loaded)
+		put(h, coldKey(5)+"+", 7, nil)
 		h.acknowledged(7)
-		h.listed(keyCount{capacityKey(4), 7, 7})
+		h.listed(keyCount{coldKey(4), 7, 7})
 		if fault(h); (h.verify() == nil) != (name == "none") {
 			t.Errorf("%s: got %v", name, h.verify())
 		}

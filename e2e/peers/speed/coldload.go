@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	coldPrefix   = "c/" // of capacityKey
+	coldPrefix   = "c/" // of coldKey
 	coldPageKeys = 500
 )
 
@@ -86,7 +86,7 @@ func (l *coldLoad) takeLatencies() map[string][]float64 {
 	return took
 }
 
-func (l *coldLoad) anyKey() string { return capacityKey(rand.IntN(l.run.keys)) }
+func (l *coldLoad) anyKey() string { return coldKey(rand.IntN(l.run.keys)) }
 
 // list reads ten pages at one revision, from a random key on.
 func (l *coldLoad) list() {

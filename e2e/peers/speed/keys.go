@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -21,14 +22,16 @@ import (
 
 // The goals of pontoon keys.
 const (
-	keysCallers      = 64
-	loadSpeedup      = 2
-	dumpSpeedup      = 1.5
-	readerMiBMax     = 100
-	writerMiBMax     = 256
-	slowdownMax      = 1.5 // of the time per key, from -size to -large
-	watchDelayMsMax  = 1000
-	watchProbePeriod = 20 * time.Millisecond
+	keysCallers        = 64
+	loadSpeedup        = 2
+	dumpSpeedup        = 1.5
+	readerMiBMax       = 100
+	writerMiBMax       = 256
+	slowdownMax        = 1.5 // of the time per key, from -size to -large
+	regressionMax      = 1.1 // of the time per key, compared with -old
+	estimateSecondsMax = 1
+	watchDelayMsMax    = 1000
+	watchProbePeriod   = 20 * time.Millisecond
 )
 
 // keySet is the keys of one prefix.
@@ -59,24 +62,75 @@ type keysRun struct {
 	figures []*figure
 }
 
-// bulkKeys measures pontoon keys with -size keys against clientv3 and etcdctl, and with -large keys against itself.
+// bulkKeys measures the parts of pontoon keys that -only selects.
 func bulkKeys(o *options) (figures []*figure, err error) {
-	base, large, puts := keySet{"/base/", o.size}, keySet{"/huge/", o.large}, keySet{"/puts/", o.size}
+	if err := o.checkOnly("commands", "order", "nodes"); err != nil {
+		return nil, err
+	}
+	commands := commandsAgainstClients
+	if o.old != "" {
+		commands = commandsAgainstOld
+	}
+	parts := []struct {
+		name string
+		run  func(*options) ([]*figure, error)
+	}{{"commands", commands}, {"order", orderedUndo}, {"nodes", presplitLoad}}
+	for _, part := range parts {
+		if !o.selected(part.name) {
+			continue
+		}
+		measured, err := part.run(o)
+		if err != nil {
+			return nil, err
+		}
+		figures = append(figures, measured...)
+	}
+	return figures, nil
+}
+
+// keySplits returns the --initial-splits that give each set -ranges ranges.
+func (o *options) keySplits(sets ...keySet) string {
 	var splits []string
-	for _, s := range []keySet{base, large, puts} {
+	for _, s := range sets {
 		ranges := min(o.rangeCounts[0], s.size)
 		for i := range ranges {
 			splits = append(splits, s.key(i*s.size/ranges))
 		}
 	}
+	return strings.Join(splits, ",")
+}
+
+// newKeysRun pauses rebalancing, which would merge the ranges that are still empty.
+func newKeysRun(b *bench) *keysRun {
+	b.command("balance", "pause", "--yes")
+	return &keysRun{bench: b}
+}
+
+// commandsAgainstOld runs the commands of each release on its own nodes, with -size keys.
+func commandsAgainstOld(o *options) ([]*figure, error) {
+	keys := keySet{"/base/", o.size}
+	commands := workload{splits: o.keySplits(keys), run: func(b *bench) {
+		r := newKeysRun(b)
+		costs := r.runCommands(keys, func(map[string]processCost) {})
+		for _, verb := range keysVerbs {
+			b.results = append(b.results, result{verb + ", time per key", "µs", 1e6 / costs[verb].rate(keys), regressionMax})
+			b.report(verb+", peak memory", "MiB", costs[verb].peakMiB, 0)
+		}
+		b.limits = r.figures
+	}}
+	return commands.mode(o)
+}
+
+// commandsAgainstClients compares the commands with clientv3 and etcdctl on -size keys, and with themselves on -large keys.
+func commandsAgainstClients(o *options) (figures []*figure, err error) {
+	base, large, puts := keySet{"/base/", o.size}, keySet{"/huge/", o.large}, keySet{"/puts/", o.size}
 	for range o.rounds {
-		r := &keysRun{}
+		var r *keysRun
 		round := workload{run: func(b *bench) {
-			r.bench = b
-			b.command("balance", "pause", "--yes") // or it would merge the ranges that are still empty
+			r = newKeysRun(b)
 			r.measure(base, large, puts)
 		}}
-		if _, err := round.runOn(o, side{"pontoon", strings.Join(splits, ",")}); err != nil {
+		if _, err := round.runOn(o, side{"pontoon", o.keySplits(base, large, puts)}); err != nil {
 			return nil, err
 		}
 		figures = mergeRound(figures, r.figures)
@@ -108,23 +162,25 @@ var keysVerbs = []string{"load", "dump", "du", "rm", "undo"}
 func (r *keysRun) runCommands(s keySet, whileLoaded func(map[string]processCost)) map[string]processCost {
 	costs := map[string]processCost{}
 	run := func(verb, result string, args ...string) {
-		cost := r.process(r.bin, slices.Concat([]string{"keys", verb, s.prefix()}, args)...)
-		if want := fmt.Sprintf("%s %d keys", result, s.size); !strings.Contains(cost.messages, want) {
-			abort(fmt.Errorf("pontoon keys %s does not say %q:\n%s", verb, want, cost.messages))
-		}
-		fmt.Fprintf(os.Stderr, "%s of %d keys: %.0f keys/s, %.2f µs per key, of which the command's CPU %.2f; %.0f MiB\n",
-			verb, s.size, cost.rate(s), 1e6/cost.rate(s), float64(cost.cpu.Microseconds())/float64(s.size), cost.peakMiB)
-		costs[verb] = cost
+		costs[verb] = r.runCommand(s, verb, result, args...)
 	}
-	file := r.writeKeys(s)
+	file := r.writeKeys(s.size, s.shuffled)
 	run("load", "Created", file, "--yes")
 	check(os.Remove(file))
+	if r.hasFlag("du", "--estimate") {
+		estimate := r.process(r.bin, "keys", "du", s.root, "--estimate")
+		fmt.Fprint(os.Stderr, estimate.messages)
+		r.atMost(fmt.Sprintf("du --estimate of %d keys", s.size), "s", estimate.elapsed.Seconds(), estimateSecondsMax, 1)
+	}
 	run("du", "Read") // first, so that the caches are as warm for dump as for etcdctl
 	run("dump", "Dumped")
 	whileLoaded(costs)
-	revision := must(r.client(0).Get(r.ctx, s.prefix())).Header.Revision
+	undoFlags := []string{"--yes", "--to", r.revision()}
+	if r.hasFlag("undo", "--unordered") {
+		undoFlags = append(undoFlags, "--unordered") // a release without the flag keeps no order
+	}
 	delay := r.longestWatchDelay(s, func() { run("rm", "Deleted", "--yes") })
-	run("undo", "Created", "--yes", "--unordered", "--to", fmt.Sprint(revision))
+	run("undo", "Created", undoFlags...)
 
 	r.atMost(fmt.Sprintf("rm of %d keys, longest delay of a watcher", s.size), "ms", delay, watchDelayMsMax, 1)
 	for _, verb := range keysVerbs {
@@ -135,6 +191,28 @@ func (r *keysRun) runCommands(s keySet, whileLoaded func(map[string]processCost)
 		r.atMost(fmt.Sprintf("%s of %d keys, peak memory", verb, s.size), "MiB", costs[verb].peakMiB, float64(limit), 1)
 	}
 	return costs
+}
+
+// runCommand runs one command, which must report the result for every key of the set.
+func (r *keysRun) runCommand(s keySet, verb, result string, args ...string) processCost {
+	cost := r.process(r.bin, slices.Concat([]string{"keys", verb, s.prefix()}, args)...)
+	if want := fmt.Sprintf("%s %d keys", result, s.size); !strings.Contains(cost.messages, want) {
+		abort(fmt.Errorf("pontoon keys %s does not say %q:\n%s", verb, want, cost.messages))
+	}
+	fmt.Fprintf(os.Stderr, "%s of %d keys: %.0f keys/s, %.2f µs per key, of which the command's CPU %.2f; %.0f MiB\n",
+		verb, s.size, cost.rate(s), 1e6/cost.rate(s), float64(cost.cpu.Microseconds())/float64(s.size), cost.peakMiB)
+	return cost
+}
+
+// hasFlag reports whether the release of the cluster has a flag.
+func (r *keysRun) hasFlag(verb, flag string) bool {
+	help := must(exec.Command(r.bin, "keys", verb, "--help").Output())
+	return bytes.Contains(help, []byte(flag))
+}
+
+// revision returns the store's current revision, as the argument of a flag.
+func (r *keysRun) revision() string {
+	return fmt.Sprint(must(r.client(0).Get(r.ctx, heldKey)).Header.Revision)
 }
 
 func (r *keysRun) atLeast(name, unit string, a, b, goal float64) {
@@ -157,13 +235,13 @@ func (r *keysRun) putRate(s keySet) float64 {
 }
 
 // writeKeys writes a file for load, which has to sort it.
-func (r *keysRun) writeKeys(s keySet) (path string) {
+func (r *keysRun) writeKeys(n int, key func(i int) string) (path string) {
 	path = filepath.Join(r.o.dir, "keys.jsonl")
 	f := must(os.Create(path))
 	buffered := bufio.NewWriter(f)
 	lines := json.NewEncoder(buffered)
-	for i := range s.size {
-		check(lines.Encode(map[string]string{"key": s.shuffled(i), "value": textValue(i, r.o.value)}))
+	for i := range n {
+		check(lines.Encode(map[string]string{"key": key(i), "value": textValue(i, r.o.value)}))
 	}
 	check(buffered.Flush())
 	check(f.Close())
@@ -208,51 +286,15 @@ func (r *keysRun) longestWatchDelay(s keySet, remove func()) (longest float64) {
 	return longest
 }
 
-// processCost is what a command has taken.
-type processCost struct {
-	elapsed, cpu time.Duration
-	peakMiB      float64
-	messages     string
+// process runs a client of the cluster. The keys that dump and get print are discarded.
+func (r *keysRun) process(bin string, args ...string) processCost {
+	cmd := exec.Command(bin, append(args, "--endpoints", strings.Join(r.Endpoints(), ","))...)
+	if printsKeys := args[0] == "get" || args[1] == "dump"; printsKeys {
+		discard := must(os.OpenFile(os.DevNull, os.O_WRONLY, 0)) // a pipe would cost this process CPU time
+		defer func() { check(discard.Close()) }()
+		cmd.Stdout = discard
+	}
+	return runProcess(cmd)
 }
 
 func (c processCost) rate(s keySet) float64 { return float64(s.size) / c.elapsed.Seconds() }
-
-// process runs a client of the cluster. The keys that dump and get print are discarded.
-func (r *keysRun) process(bin string, args ...string) (cost processCost) {
-	cmd := exec.Command(bin, append(args, "--endpoints", strings.Join(r.Endpoints(), ","))...)
-	cmd.Env = append(os.Environ(), "GOGC=") // its default decides the memory
-	var messages strings.Builder
-	cmd.Stderr = &messages
-	if printsKeys := args[0] == "get" || args[1] == "dump"; !printsKeys {
-		cmd.Stdout = &messages
-	}
-	began := time.Now()
-	check(cmd.Start())
-	running, exited := context.WithCancel(r.ctx)
-	var peakMiB float64
-	var sampler sync.WaitGroup
-	sampler.Go(func() { // the maximum in the child's rusage would include the memory of this process
-		for ; running.Err() == nil; time.Sleep(10 * time.Millisecond) {
-			peakMiB = max(peakMiB, highWaterMiB(cmd.Process.Pid))
-		}
-	})
-	err := cmd.Wait()
-	cost.elapsed = time.Since(began)
-	exited()
-	sampler.Wait()
-	if err != nil {
-		abort(fmt.Errorf("%s: %w\n%s", cmd, err, &messages))
-	}
-	cost.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
-	cost.peakMiB, cost.messages = peakMiB, messages.String()
-	return cost
-}
-
-// highWaterMiB returns the peak resident memory of a process, or 0 once it has exited.
-func highWaterMiB(pid int) float64 {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	_, rest, _ := strings.Cut(string(status), "\nVmHWM:")
-	var kib float64
-	_, _ = fmt.Sscan(rest, &kib)
-	return kib / 1024
-}

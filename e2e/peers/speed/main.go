@@ -71,10 +71,10 @@ var modes = []mode{
 	{"ranges", "Pontoon alone: puts into 200 ranges, compared with one", 5, ranges},
 	{"wider", "Pontoon alone: a watch of 10,000 ranges, compared with 1,000", 3, wider},
 	{"client", "Pontoon alone: puts with the options of package client, compared with none", 3, clientOption},
-	{"keys", "Pontoon alone: pontoon keys with -size keys on six nodes, compared with clientv3 and etcdctl", 1, bulkKeys},
+	{"keys", "Pontoon alone: pontoon keys with -size keys on six nodes, compared with clientv3 and etcdctl, or with -old", 1, bulkKeys},
 	{"dormant", "Pontoon alone: CPU, restart and failover with 10,000 idle ranges", 1, dormant},
 	{"grow", "Pontoon alone: puts while -size keys split a range and two nodes join; then a repair", 1, grow},
-	{"capacity", "Pontoon alone: six nodes with -size keys; latency, memory, restart, replacement, backup", 1, capacity},
+	{"capacity", "Pontoon alone: four nodes with -size keys; loading, a restart, a replacement, backups and a restore", 1, capacity},
 	{"cold", "Pontoon alone: -size keys with a quarter of their size as memory; a restart and a join; needs root", 1, cold},
 	{"soak", "Pontoon alone: an hour each of kube, aging (tenants and nodes come and go) and watchers (slow ones); nothing may keep growing", 1, soak},
 }

@@ -139,7 +139,8 @@ var modeDefaults = map[string]string{
 	"cachedload": "tenants=200 read-gap=200ms",
 	"gigabytes":  "size=1000000 value=3000",
 	"prevkv":     "nodes=6 replicas=3 size=50000 value=1000",
-	"keys":       "nodes=6 replicas=3 ranges=24 size=1000000 value=200",
+	"keys":       "nodes=6 replicas=3 ranges=24 size=1000000 value=200 only=commands",
+	"capacity":   "nodes=4 replicas=3 size=10000000 value=100 wait=30m",
 	"overload":   "nodes=6 replicas=3",
 	"tenants":    "nodes=6 replicas=3 tenants=200",
 	"floods":     "nodes=6 replicas=3 size=500000 quota=20",
@@ -167,7 +168,7 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 	fs.StringVar(&o.settings, "settings", "", "Pontoon's cluster `settings`, separated by spaces, such as preferredZone=z1")
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
 	fs.IntVar(&o.size, "size", 100_000, "keys, versions or Kubernetes nodes, in apps, soak and the modes that name it")
-	fs.IntVar(&o.large, "large", 0, "keys: also run the commands on this `number` of keys, and compare the time per key")
+	fs.IntVar(&o.large, "large", 0, "keys, capacity: also run with this `number` of keys, and compare the time per key")
 	fs.IntVar(&o.value, "value", 160, "apps, keys, prevkv, capacity, cold, gigabytes, scale, tune: `bytes` of each value")
 	fs.Float64Var(&o.gib, "gib", 7, "linked: `GiB` of keys and values to load")
 	fs.BoolVar(&o.randomValues, "random", false, "gigabytes: write values that do not compress")
@@ -187,12 +188,13 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 		"apps, biglease, contention, distance, load, overload, floods, scale, throughput, tune, watches, soak: "+
 			"only these `workloads`, separated by commas; "+
 			"gigabytes: these of watched, reads and writes after the cycle, or only the cycle; "+
+			"keys: these of commands, order (an ordered undo) and nodes (a presplit load with quotas; needs root); "+
 			"linked: these of rates, copies and joined, which starts with -replicas nodes; "+
 			"kube: these of peak, steady, traffic, history, stream and faults; readme: these modes; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals; readme, scale, tune: a trial with tiny sizes")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
 	fs.Var(&o.rangeCounts, "ranges", "dormant, keys: `number` of initial ranges; apps, watches: several, separated by commas")
-	fs.Float64Var(&o.quota, "quota", 10, "scale, tune, watches, floods: `percent` of a core for each node of every store; 0: no limit")
+	fs.Float64Var(&o.quota, "quota", 10, "scale, tune, watches, floods, keys: `percent` of a core for each node of every store; 0: no limit")
 	fs.IntVar(&o.clients, "clients", 200, "watches: concurrent callers for each node; client, floods: in total; cold: of gets, and of updates")
 	fs.IntVar(&o.conns, "conns", 4, "client: etcd clients that the callers share, each connected to every node")
 	fs.IntVar(&o.tenants, "tenants", 6, "tenants, floods, soak, cachedload: `number` of well-behaved tenants")
@@ -270,6 +272,8 @@ func (o *options) modeRules(mode string) []flagRule {
 			{"replicas", "3 or more, and less than -nodes, in this mode", o.replicas >= 3 && o.sharded()},
 			{"ranges", "1 in this mode", o.rangeCounts[0] == 1},
 		}
+	case "capacity":
+		return []flagRule{{"replicas", "3 or more, and less than -nodes, in this mode", o.replicas >= 3 && o.sharded()}}
 	case "gigabytes":
 		return []flagRule{{"value", "at most 700000 in this mode, so that two fit in a request", o.value <= 700_000}}
 	case "cached", "cachedload":
