@@ -21,6 +21,8 @@ const (
 	scaleReplicas = 3
 	// scaleNodesMax is the number of letters, which name the parts of the keyspace.
 	scaleNodesMax = 26
+	// lineupNodesMax limits the nodes of different sizes and stores that run at once, because idle ones use the machine too.
+	lineupNodesMax = 27
 )
 
 // scaleLoad is a workload of the scale-out benchmark.
@@ -166,7 +168,7 @@ func scale(o *options) ([]*figure, error) {
 }
 
 // lineups returns the systems of a run. Those of one lineup run at the same time, and take turns window by window, so
-// that a drift in the machine's speed affects them alike. etcd runs alone, because it has only one window.
+// that a drift in the machine's speed affects them alike. If the systems do not all fit, each size has its own lineup, and so has etcd.
 func (o *options) lineups() [][]system {
 	var all [][]system
 	for _, nodes := range slices.Backward(o.nodeCounts) {
@@ -175,7 +177,16 @@ func (o *options) lineups() [][]system {
 	if o.nodes%scaleReplicas == 0 && !o.skipEtcd {
 		all = append(all, []system{{"etcd", o.nodes, separateLayout}})
 	}
-	return slices.DeleteFunc(all, func(lineup []system) bool { return len(lineup) == 0 })
+	all = slices.DeleteFunc(all, func(lineup []system) bool { return len(lineup) == 0 })
+	together := slices.Concat(all...)
+	nodes := 0
+	for _, s := range together {
+		nodes += s.nodes
+	}
+	if len(all) > 1 && nodes <= lineupNodesMax {
+		return [][]system{together}
+	}
+	return all
 }
 
 // systemsOf returns the Pontoon systems of one size that have a selected row.
@@ -230,7 +241,7 @@ func (o *options) suits(s system, l scaleLoad) bool {
 func (o *options) windowsOf(c cell) int {
 	hasTarget := (scaleTargets[c.load.name] > 0 || c.load.splitByHand) && c.callers == targetCallers
 	comparesVariants := o.old != "" || o.scale.layoutList != grownLayout
-	if c.store != "etcd" && (hasTarget || comparesVariants) {
+	if hasTarget || comparesVariants {
 		return o.scale.windows
 	}
 	return 1
@@ -241,6 +252,9 @@ func (r *scaleResults) measure(groups cgroups, lineup []system) {
 	var running []*runningSystem
 	history := 0
 	for _, s := range lineup {
+		if s.store == "etcd" { // it is the last, and begins without history
+			history = 0
+		}
 		started := r.o.startSystem(groups, s, history)
 		defer started.stop()
 		running = append(running, started)

@@ -36,9 +36,10 @@ func TestLineups(t *testing.T) {
 		"scale":                                    "[[9 nodes 9 nodes, spread 9 nodes, tenants 3x3 pontoon] [6 nodes 6 nodes, spread] [3 nodes] [3x3 etcd]]",
 		"scale -only txn":                          "[[9 nodes, spread 3x3 pontoon] [6 nodes, spread] [3 nodes] [3x3 etcd]]",
 		"scale -only put":                          "[[9 nodes 3x3 pontoon] [6 nodes] [3 nodes] [3x3 etcd]]",
+		"scale -only put -skip-separate":           "[[9 nodes 6 nodes 3 nodes 3x3 etcd]]",
 		"scale -only tenant-get -skip-etcd":        "[[9 nodes, tenants 3x3 pontoon]]",
-		"scale -nodes 3,4 -old FILE":               "[[4 nodes 4 nodes, -old 4 nodes, spread 4 nodes, spread, -old] [3 nodes 3 nodes, -old]]",
-		"tune -nodes 3,6 -layout spread,reserved":  "[[6 nodes, spread 6 nodes, reserved 2x3 pontoon] [3 nodes]]",
+		"scale -nodes 3,4 -old FILE":               "[[4 nodes 4 nodes, -old 4 nodes, spread 4 nodes, spread, -old 3 nodes 3 nodes, -old]]",
+		"tune -nodes 3,6 -layout spread,reserved":  "[[6 nodes, spread 6 nodes, reserved 2x3 pontoon 3 nodes]]",
 		"tune -old FILE -skip-separate -only put":  "[[9 nodes, spread 9 nodes, spread, -old]]",
 		"tune -nodes 4 -only tenant-put -old FILE": "[]",
 	} {
