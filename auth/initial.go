@@ -28,7 +28,10 @@ func (s *State) EnableInitially() (*State, error) {
 		return nil, ErrRootExists
 	}
 	s.state = proto.CloneOf(s.state)
-	s.state.Enabled, s.state.Version, s.state.Fence = true, 1, 1 // as after FromEtcd
+	s.state.Enabled = true
+	// The versions begin as they do after FromEtcd.
+	s.state.Version = 1
+	s.state.Fence = 1
 	s.journal.start = 1
 	root := &pontoonpb.AuthUser{Name: rootName, Roles: []string{rootName}, Changed: 1}
 	s.users[rootName] = root

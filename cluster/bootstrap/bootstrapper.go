@@ -119,7 +119,9 @@ func Leftovers(c *Config, p *Plan, h *History, data, placementEngine *storage.En
 			return false, err
 		}
 		for _, s := range states {
-			if s.Last != rangegroup.InitialIndex || s.HardState.GetTerm() > h.firstTerm() || s.HardState.GetVote() != 0 {
+			appended := s.Last != rangegroup.InitialIndex
+			voted := s.HardState.GetTerm() > h.firstTerm() || s.HardState.GetVote() != 0
+			if appended || voted {
 				return false, flagerr.Invalid("data-dir", "%s has range replicas but no node identity: a part of it is missing", c.DataDir).
 					Fix("restore the whole directory, or start with an empty one and replace the member")
 			}
@@ -129,6 +131,10 @@ func Leftovers(c *Config, p *Plan, h *History, data, placementEngine *storage.En
 	if !written || p == nil {
 		return written, nil
 	}
-	same := drafted && draft.ClusterID == p.ClusterID && draft.Layout == p.identityLayout() && draft.Node == p.Self
-	return !same && p.history == nil, nil
+	if p.history != nil {
+		return false, nil
+	}
+	sameCluster := draft.ClusterID == p.ClusterID && draft.Layout == p.identityLayout()
+	resumable := drafted && sameCluster && draft.Node == p.Self
+	return !resumable, nil
 }

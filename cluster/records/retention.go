@@ -3,7 +3,6 @@ package records
 import (
 	"context"
 	"encoding/json"
-	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -16,13 +15,17 @@ var retentionScope = scope{read: []string{setting.Retention}, unchanged: []strin
 // RetentionSet implements the admin call.
 func (s *Service) RetentionSet(ctx context.Context, _ setting.Caller, r *pontoonpb.RetentionSetRequest) (*pontoonpb.RetentionSetResponse, error) {
 	policy := setting.RetentionPolicy{Period: time.Duration(r.PeriodMs) * time.Millisecond, Revisions: r.Revisions}
-	chosen := slices.DeleteFunc([]bool{r.PeriodMs != 0, r.Revisions != 0, r.Off, r.UseFlags}, func(is bool) bool { return !is })
-	overflows := policy.Period.Milliseconds() != r.PeriodMs
-	tooShort := r.PeriodMs != 0 && policy.Period < time.Second
-	if len(chosen) > 1 {
+	choices := 0
+	for _, chosen := range []bool{r.PeriodMs != 0, r.Revisions != 0, r.Off, r.UseFlags} {
+		if chosen {
+			choices++
+		}
+	}
+	if choices > 1 {
 		return nil, invalid("invalid retention: a duration, a number of revisions, off and default exclude each other; give only one")
 	}
-	if len(chosen) == 0 || overflows || tooShort || r.Revisions < 0 {
+	overflows := policy.Period.Milliseconds() != r.PeriodMs
+	if choices == 0 || overflows || !policy.Valid() {
 		return nil, invalid("invalid retention: expected one of a duration from 1s to 292 years, a positive number of revisions, off and default")
 	}
 	// The commit needs the feature too, but a preview must fail where the change would.

@@ -37,11 +37,15 @@ func ReadRetention(stored map[string][]byte, flags RetentionPolicy) (_ Retention
 	return p, true
 }
 
-func parseRetention(value []byte) (p RetentionPolicy, _ error) {
-	err := json.Unmarshal(value, &p)
+// Valid reports whether the policy is off, or has exactly one field, which is within its limits.
+func (p RetentionPolicy) Valid() bool {
 	byPeriod := p.Period >= time.Second && p.Revisions == 0
 	byRevisions := p.Period == 0 && p.Revisions > 0
-	if err != nil || !byPeriod && !byRevisions && !p.Off() {
+	return byPeriod || byRevisions || p.Off()
+}
+
+func parseRetention(value []byte) (p RetentionPolicy, _ error) {
+	if err := json.Unmarshal(value, &p); err != nil || !p.Valid() {
 		return p, fmt.Errorf("invalid value %.40q of the setting %q: use pontoon cluster retention", value, Retention)
 	}
 	return p, nil
