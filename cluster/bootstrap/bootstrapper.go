@@ -28,7 +28,7 @@ func Prepare(c *Config, p *Plan, data, placementEngine *storage.Engine) (*Bootst
 	if err != nil {
 		return nil, err
 	}
-	if ok && draft.Layout^p.identityLayout() == authLayout { // Leftovers has kept the draft for the sake of an import
+	if ok && draft.EnablesAuth != p.EnablesAuth { // Leftovers has kept the draft for the sake of an import
 		return nil, flagerr.Invalid(authFlag, "was added or removed since the first start on the import in %s", c.DataDir).
 			Fix("undo that change, or remove the directory and import again")
 	}

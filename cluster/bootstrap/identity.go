@@ -41,6 +41,8 @@ type Identity struct {
 	AwaitsRepairs bool `json:"awaits_repairs,omitempty"`
 	// Layout is that of the cluster's Plan.
 	Layout uint64 `json:"layout,omitempty"`
+	// EnablesAuth is that of the Plan. Only a draft stores it, because the flag has no effect after the bootstrap.
+	EnablesAuth bool `json:"enables_auth,omitempty"`
 }
 
 // WireID is the cluster ID by which nodes recognize each other. It is also what is stored as the cluster ID,
@@ -78,6 +80,7 @@ func (id *Identity) Save(e *storage.Engine) error { return id.saveAs(e, identity
 func (id *Identity) saveAs(e *storage.Engine, name string) error {
 	stored := *id
 	stored.ClusterID = id.WireID()
+	stored.EnablesAuth = id.EnablesAuth && name == draftName
 	v, err := json.Marshal(&stored)
 	if err != nil {
 		return err
@@ -88,7 +91,7 @@ func (id *Identity) saveAs(e *storage.Engine, name string) error {
 func newIdentity(c *Config, p *Plan) Identity {
 	id := Identity{
 		ClusterID: p.ClusterID, Node: p.Self, Name: c.Name, DiskID: RandomID(), Members: p.Nodes,
-		Advertised: c.PeerURLs, Layout: p.identityLayout(),
+		Advertised: c.PeerURLs, Layout: p.identityLayout(), EnablesAuth: p.EnablesAuth,
 	}
 	for _, d := range p.Ranges {
 		if d.ID == ids.PlacementRange {

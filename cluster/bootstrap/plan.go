@@ -61,10 +61,11 @@ const authLayout = 1 << 34
 
 // identityLayout returns the value of Identity.Layout. It covers more than Layout, which is fixed by an import.
 func (p *Plan) identityLayout() uint64 {
+	layout := p.Layout
 	if p.EnablesAuth {
-		return p.Layout | authLayout
+		layout |= authLayout
 	}
-	return p.Layout ^ p.salt
+	return layout ^ p.salt
 }
 
 // HasPeers reports whether there are other nodes to ask before the bootstrap.
