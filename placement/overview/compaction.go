@@ -35,8 +35,8 @@ func (s *State) compaction() *pontoonpb.CompactionOverview {
 }
 
 // retentionNews describes the retention for an event. The flags are left out, because those of the next leader may differ.
-func (s *State) retentionNews() string {
-	if policy, isSet := setting.ReadRetention(s.Settings, s.Retention); isSet {
+func retentionNews(stored map[string][]byte) string {
+	if policy, isSet := setting.ReadRetention(stored, setting.RetentionPolicy{}); isSet {
 		return "the retention was set to " + policy.String()
 	}
 	return "the retention was reset, so the flags apply"

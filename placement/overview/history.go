@@ -40,13 +40,12 @@ type begun struct {
 
 // past is the state at the last update.
 type past struct {
-	nodes     map[ids.NodeID]pastNode
-	jobs      map[uint64]string
-	paused    []string
-	rules     map[string]string // summaries by quoted prefix
-	policy    balancer.LeaderPolicy
-	retention string // see retentionNews
-	fields    *setting.Rebalancing
+	nodes    map[ids.NodeID]pastNode
+	jobs     map[uint64]string
+	paused   []string
+	rules    map[string]string // summaries by quoted prefix
+	policy   balancer.LeaderPolicy
+	settings map[string][]byte
 }
 
 type pastNode struct {
@@ -261,30 +260,29 @@ func (h *History) complete(now time.Duration, all []*pontoonpb.Problem) {
 	}
 }
 
-// compare finds changes of nodes, jobs, paused schedulers, rules and rebalancing settings.
+// compare finds changes of nodes, jobs, paused schedulers, rules and settings.
 func (h *History) compare(s *State, record func(kind string, node uint64, ended bool, text string)) {
+	if h.last.nodes == nil { // the first update has nothing to compare with
+		record = func(string, uint64, bool, string) {}
+	}
 	now := past{
 		nodes: map[ids.NodeID]pastNode{}, jobs: map[uint64]string{}, policy: s.Cluster.Settings.LeaderPolicy,
-		retention: s.retentionNews(),
+		settings: maps.Clone(s.Settings),
 	}
-	if h.last.nodes != nil && h.last.retention != now.retention {
-		record(EventSetting, 0, false, now.retention)
-	}
-	if h.last.nodes != nil && h.last.policy != now.policy {
+	if h.last.policy != now.policy {
 		record(EventLeaders, 0, false, s.leadersNews())
 	}
 	for i := range s.Cluster.Nodes {
 		n := &s.Cluster.Nodes[i]
 		is := pastNode{n.State, s.Nodes[i].unstarted(), s.Nodes[i].Record.GetIncarnation(), labelsText(n.Labels)}
 		now.nodes[n.ID] = is
-		if was, known := h.last.nodes[n.ID]; h.last.nodes != nil {
-			if text := s.changeOf(n, was, known, is); text != "" {
-				record(EventNode, uint64(n.ID), false, text)
-			}
-			if known && !was.expected && is.state != balancer.Gone && was.labels != is.labels {
-				record(EventNode, uint64(n.ID), false,
-					fmt.Sprintf("the labels of %s changed from %s to %s", s.name(n.ID), was.labels, is.labels))
-			}
+		was, known := h.last.nodes[n.ID]
+		if text := s.changeOf(n, was, known, is); text != "" {
+			record(EventNode, uint64(n.ID), false, text)
+		}
+		if known && !was.expected && is.state != balancer.Gone && was.labels != is.labels {
+			record(EventNode, uint64(n.ID), false,
+				fmt.Sprintf("the labels of %s changed from %s to %s", s.name(n.ID), was.labels, is.labels))
 		}
 	}
 	for _, j := range s.Jobs {
@@ -296,7 +294,7 @@ func (h *History) compare(s *State, record func(kind string, node uint64, ended 
 			text = fmt.Sprintf("job %d (%s)", j.Id, j.Kind)
 		}
 		now.jobs[j.Id] = text
-		if h.last.jobs != nil && h.last.jobs[j.Id] == "" {
+		if h.last.jobs[j.Id] == "" {
 			record(EventJob, 0, false, text+" started")
 		}
 	}
@@ -311,35 +309,35 @@ func (h *History) compare(s *State, record func(kind string, node uint64, ended 
 		}
 	}
 	slices.Sort(now.paused)
-	if h.last.nodes != nil {
-		for _, name := range now.paused {
-			if !slices.Contains(h.last.paused, name) {
-				record(EventSetting, 0, false, name+" is paused")
-			}
+	for _, name := range now.paused {
+		if !slices.Contains(h.last.paused, name) {
+			record(EventSetting, 0, false, name+" is paused")
 		}
-		for _, name := range h.last.paused {
-			if !slices.Contains(now.paused, name) {
-				record(EventSetting, 0, true, name+" was resumed")
-			}
+	}
+	for _, name := range h.last.paused {
+		if !slices.Contains(now.paused, name) {
+			record(EventSetting, 0, true, name+" was resumed")
 		}
 	}
 	now.rules = h.compareRules(s, record)
-	now.fields = h.compareFields(s, record)
+	for _, text := range settingChanges(h.last.settings, now.settings) {
+		record(EventSetting, 0, false, text)
+	}
 	h.last = now
 }
 
-// compareFields finds changes of rebalancing settings, and returns the settings for the next comparison.
-func (h *History) compareFields(s *State, record func(kind string, node uint64, ended bool, text string)) *setting.Rebalancing {
-	now := setting.ReadRebalancing(s.Settings)
-	if h.last.fields == nil {
-		return now
+// settingChanges describes how the retention and the rebalancing settings have changed.
+func settingChanges(before, after map[string][]byte) (texts []string) {
+	if news := retentionNews(after); news != retentionNews(before) {
+		texts = append(texts, news)
 	}
+	old, current := setting.ReadRebalancing(before), setting.ReadRebalancing(after)
 	for _, f := range setting.Fields {
-		if was, is := h.last.fields.Text(f), now.Text(f); was != is {
-			record(EventSetting, 0, false, fmt.Sprintf("%s changed from %s to %s", f.Name, was, is))
+		if was, is := old.Text(f), current.Text(f); was != is {
+			texts = append(texts, fmt.Sprintf("%s changed from %s to %s", f.Name, was, is))
 		}
 	}
-	return now
+	return texts
 }
 
 // compareRules finds changes of placement rules, and returns the rules for the next comparison.
@@ -347,7 +345,8 @@ func (h *History) compareRules(s *State, record func(kind string, node uint64, e
 	now := map[string]string{}
 	for _, r := range s.Cluster.Settings.Rules.All() {
 		prefix := r.String()
-		if now[prefix] = r.Summary(); h.last.rules != nil && h.last.rules[prefix] != now[prefix] {
+		now[prefix] = r.Summary()
+		if h.last.rules[prefix] != now[prefix] {
 			record(EventSetting, 0, false, "the placement rule for "+prefix+" was set: "+now[prefix])
 		}
 	}
