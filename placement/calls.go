@@ -194,10 +194,3 @@ func queryCatalog(b *catalog.Catalog, q *pontoonpb.BookQuery) *pontoonpb.Placeme
 	}
 	return m
 }
-
-// CheckDisk returns an error if the node has registered with a different disk ID.
-func (s *Service) CheckDisk(n ids.NodeID, disk uint64) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.mu.catalog.CheckDisk(n, disk)
-}

@@ -3,7 +3,6 @@ package placement
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/pace"
@@ -23,11 +22,6 @@ type Client struct {
 	// ctx ends when the client is closed.
 	ctx    context.Context
 	cancel context.CancelFunc
-
-	mu struct {
-		sync.Mutex
-		diskSeen map[ids.NodeID]uint64 // each node's disk ID, as of the last read of the nodes
-	}
 }
 
 // NewClient returns a client, which does nothing until Start.
@@ -45,7 +39,6 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 		Node: cfg.Node, Incarnation: cfg.Incarnation, Nodes: cfg.Nodes, Local: localReplica{cfg.Local},
 		Timeout: cfg.LeaseDuration, Transport: cfg.Transport, Logger: cfg.Logger, Registerer: cfg.Registerer,
 	})}
-	c.mu.diskSeen = map[ids.NodeID]uint64{}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if cfg.Local != nil {
 		cfg.Local.session.Store(c.session)

@@ -50,20 +50,16 @@ func (c *Client) compact(ctx context.Context, rev ids.Revision, condition *ponto
 
 // StaleNodes is CurrentNodes from any replica. It needs no quorum.
 func (c *Client) StaleNodes(ctx context.Context) ([]NodeInfo, error) {
-	return c.decodeNodes(c.query(ctx, &pontoonpb.BookQuery{Nodes: true}))
+	return decodeNodes(c.query(ctx, &pontoonpb.BookQuery{Nodes: true}))
 }
 
-func (c *Client) decodeNodes(r *pontoonpb.PlacementReply, err error) ([]NodeInfo, error) {
+func decodeNodes(r *pontoonpb.PlacementReply, err error) ([]NodeInfo, error) {
 	if err != nil {
 		return nil, err
 	}
 	var out []NodeInfo
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	for _, m := range r.GetNodes() {
-		n := catalog.NodeFromProto(m)
-		c.mu.diskSeen[n.ID] = n.DiskID
-		out = append(out, n)
+		out = append(out, catalog.NodeFromProto(m))
 	}
 	return out, nil
 }
@@ -74,21 +70,6 @@ func (c *Client) RegisterNode(ctx context.Context, n NodeInfo) error {
 	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_RegisterNode{
 		RegisterNode: catalog.NodeToProto(n)}}, true)
 	return err
-}
-
-// CheckPeer returns an error if the node is known with another disk. Such a node has lost its data, so it
-// must not return under its old identity. CheckPeer never waits. A node that is not known yet passes.
-func (c *Client) CheckPeer(n ids.NodeID, disk uint64) error {
-	if c.local() {
-		return c.cfg.Local.CheckDisk(n, disk)
-	}
-	c.mu.Lock()
-	known := c.mu.diskSeen[n]
-	c.mu.Unlock()
-	if known == 0 || known == disk {
-		return nil
-	}
-	return catalog.DiskError(n, "", known, disk)
 }
 
 // AllocateRanges reserves count range ids and returns the first.

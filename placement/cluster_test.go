@@ -359,10 +359,6 @@ func TestRegistryRefusesAnotherDisk(t *testing.T) {
 			t.Fatal("a wiped node was let back in")
 		}
 		time.Sleep(time.Second)
-		if err := c.nodes[2].client.CheckPeer(1, 78); err == nil {
-			t.Fatal("a wiped node may connect")
-		}
-		c.must(c.nodes[2].client.CheckPeer(1, 77))
 		nodes, err := c.nodes[0].client.StaleNodes(ctx)
 		c.must(err)
 		if len(nodes) != 3 || nodes[0].DiskID != 77 || len(nodes[0].ClientURLs) != 1 {

@@ -16,7 +16,7 @@ import (
 
 // CurrentNodes returns the nodes of the cluster, by ID, from a linearizable read.
 func (c *Client) CurrentNodes(ctx context.Context) ([]NodeInfo, error) {
-	return c.decodeNodes(c.queryCurrent(ctx, &pontoonpb.BookQuery{Nodes: true}))
+	return decodeNodes(c.queryCurrent(ctx, &pontoonpb.BookQuery{Nodes: true}))
 }
 
 // CurrentSettings returns all settings, from a linearizable read.
