@@ -23,9 +23,9 @@ func TestConditionSeesPendingPut(t *testing.T) {
 		prefixes, result := []string{"a"}, make(chan error, 1)
 		s.mu.Lock()
 		s.mu.proposals = append(s.mu.proposals,
-			proposal{command: settingCommand("a", "first"), done: func(catalog.Result) {}},
+			proposal{command: catalog.EncodeSetting("a", []byte("first")), done: func(catalog.Result) {}},
 			proposal{
-				command: settingCommand("a", "second"), done: func(r catalog.Result) { result <- r.Err },
+				command: catalog.EncodeSetting("a", []byte("second")), done: func(r catalog.Result) { result <- r.Err },
 				condition: &pontoonpb.SettingsCondition{Prefixes: prefixes, Digest: setting.Digest(nil, prefixes)},
 			})
 		s.mu.Unlock()

@@ -13,21 +13,17 @@ import (
 func (s *Service) foundingLocked() (commands []*pontoonpb.PlacementCommand) {
 	k := s.mu.catalog
 	if k.IsNew() && len(k.Unfinished()) > 0 {
-		return append(commands, settingCommand(setting.Replication, setting.FollowMembers), enableCommand(catalog.Features()))
+		follow := catalog.EncodeSetting(setting.Replication, []byte(setting.FollowMembers))
+		return append(commands, follow, enableCommand(catalog.Features()))
 	}
 	if k.HasBaseline() {
 		return nil
 	}
 	if !k.Has(catalog.FeatureMemberList) {
 		// Up to 0.5.0, nodes published their pods to Kubernetes without this record, so assume that they did.
-		commands = append(commands, settingCommand(setting.KubernetesMembers, setting.Published))
+		commands = append(commands, catalog.EncodeSetting(setting.KubernetesMembers, []byte(setting.Published)))
 	}
 	return append(commands, enableCommand(catalog.Baseline()))
-}
-
-func settingCommand(name, value string) *pontoonpb.PlacementCommand {
-	return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
-		PutSetting: &pontoonpb.SettingRecord{Name: name, Value: []byte(value)}}}
 }
 
 func enableCommand(features []string) *pontoonpb.PlacementCommand {

@@ -156,9 +156,7 @@ func (h *History) initPlacement(e *storage.Engine, pb placement.Bootstrap) error
 		})
 	}
 	for _, name := range slices.Sorted(maps.Keys(h.Settings)) {
-		commands = append(commands, &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
-			PutSetting: &pontoonpb.SettingRecord{Name: name, Value: h.Settings[name]},
-		}})
+		commands = append(commands, catalog.EncodeSetting(name, h.Settings[name]))
 	}
 	for _, f := range h.Auth.Floors {
 		floor := min(f.Revision, h.Revision)

@@ -36,6 +36,12 @@ func DecodeCommand(data []byte) (*pontoonpb.PlacementCommand, error) {
 	return c, knowsAll(c.GetFinishUpgrade().GetFeatures())
 }
 
+// EncodeSetting returns the log entry that puts a setting.
+func EncodeSetting(name string, value []byte) *pontoonpb.PlacementCommand {
+	record := &pontoonpb.SettingRecord{Name: name, Value: value}
+	return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{PutSetting: record}}
+}
+
 // EncodeSequencer returns the log entry of a command of the sequencer.
 func EncodeSequencer(c sequencer.Command) *pontoonpb.PlacementCommand {
 	switch {

@@ -6,7 +6,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/setting"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
 
@@ -43,9 +42,7 @@ func (s *Service) chooseLeaders(h *balancer.Chooser, c *balancer.Cluster) {
 		return
 	}
 	value, _ := json.Marshal(choice) // it always has a JSON form
-	s.replica.Propose(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
-		PutSetting: &pontoonpb.SettingRecord{Name: setting.Leaders, Value: value},
-	}}, func(r catalog.Result) {
+	s.replica.Propose(catalog.EncodeSetting(setting.Leaders, value), func(r catalog.Result) {
 		s.log.Info("leaders belong elsewhere now", zap.Bool("spread", choice.Spread),
 			zap.Bool("reserved", choice.Reserved), zap.String("why", choice.Why), zap.Error(r.Err))
 	})

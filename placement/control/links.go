@@ -95,8 +95,7 @@ func (s *Service) reviewLinks(c *balancer.Cluster) {
 	if !found.Supersede(stored) {
 		return
 	}
-	record := &pontoonpb.SettingRecord{Name: setting.Links, Value: found.Encode()}
-	s.replica.Propose(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{PutSetting: record}}, func(r catalog.Result) {
+	s.replica.Propose(catalog.EncodeSetting(setting.Links, found.Encode()), func(r catalog.Result) {
 		if len(found) != len(stored) {
 			s.log.Info("the number of linked spans has changed", zap.Int("spans", len(found)), zap.Error(r.Err))
 		}

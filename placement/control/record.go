@@ -129,9 +129,7 @@ func (s *Service) Save(urgent bool) {
 		s.log.Info("failed to record cluster events", zap.Error(err))
 		return
 	}
-	s.replica.Propose(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
-		PutSetting: &pontoonpb.SettingRecord{Name: overview.EventsSetting, Value: value},
-	}}, func(r catalog.Result) {
+	s.replica.Propose(catalog.EncodeSetting(overview.EventsSetting, value), func(r catalog.Result) {
 		if r.Err != nil {
 			s.log.Info("failed to record cluster events", zap.Error(r.Err))
 			st.mu.Lock()

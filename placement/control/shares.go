@@ -6,7 +6,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/setting"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
 
@@ -17,9 +16,7 @@ func (s *Service) storeLimits(c *balancer.Cluster, plan *balancer.Plan) {
 	if bytes.Equal(value, c.Trends.Limits.Encode()) {
 		return
 	}
-	s.replica.Propose(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
-		PutSetting: &pontoonpb.SettingRecord{Name: setting.Shares, Value: value},
-	}}, func(r catalog.Result) {
+	s.replica.Propose(catalog.EncodeSetting(setting.Shares, value), func(r catalog.Result) {
 		s.log.Info("changed the limits of the nodes' shares", zap.ByteString("limits", value), zap.Error(r.Err))
 	})
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/internal/space"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
 
@@ -37,8 +36,7 @@ func (s *Service) recordStaging(c *balancer.Cluster) {
 	if bytes.Equal(value, stored) {
 		return
 	}
-	record := &pontoonpb.SettingRecord{Name: setting.Staging, Value: value}
-	s.replica.Propose(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{PutSetting: record}}, func(r catalog.Result) {
+	s.replica.Propose(catalog.EncodeSetting(setting.Staging, value), func(r catalog.Result) {
 		s.log.Debug("recorded the nodes' staging space", zap.ByteString("staging", value), zap.Error(r.Err))
 	})
 }
