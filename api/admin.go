@@ -30,7 +30,7 @@ type adminServer struct {
 func (svc *Services) newAdmin(deps Deps) *admin.Service {
 	return admin.New(admin.Deps{
 		Node: svc.self, Timeout: svc.timeout, Tasks: svc.served, Logger: svc.log, Client: svc.client,
-		Directory: svc.dir, Replicas: svc.ranges, Cluster: adminCluster{svc.cluster}, Guard: svc.guard,
+		Directory: svc.dir, Replicas: svc.ranges, Cluster: svc.cluster, Guard: svc.guard,
 		Placement: svc.placement, Tokens: deps.Tokens, Tenants: deps.Tenants, Watch: deps.Watch, Audit: svc.audit, Memory: svc.memory,
 		Heat: deps.Heat, Wall: deps.Wall, Locks: deps.Locks, Process: deps.Process, Records: deps.Records,
 		Header: svc.header, ClusterError: svc.clusterError, FullNodes: svc.fullNodes, RevisionAt: deps.Store.RevisionAt,
@@ -48,31 +48,9 @@ func (svc *Services) newAdmin(deps Deps) *admin.Service {
 	})
 }
 
-// adminCluster is a Cluster as package admin needs it.
-type adminCluster struct{ Cluster }
-
-func (c adminCluster) Raft() admin.RaftStatus { return admin.RaftStatus(c.Cluster.Raft()) }
-
-func (c adminCluster) Members(ctx context.Context, linearizable bool) ([]admin.Member, error) {
-	members, err := c.Cluster.Members(ctx, linearizable)
-	out := make([]admin.Member, len(members))
-	for i, m := range members {
-		out[i] = admin.Member{ID: m.ID, Name: m.Name}
-	}
-	return out, err
-}
-
 // HandleNode serves transport.MethodNode: the status of this node's replicas.
 func (svc *Services) HandleNode(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 	svc.admin.HandleNode(from, payload, reply)
-}
-
-// askNode asks a node for the status of its replicas. done is called once and must not block.
-func (svc *Services) askNode(
-	ctx context.Context, node ids.NodeID, req *pontoonpb.NodeStatusRequest,
-	done func(*pontoonpb.NodeStatusResponse, error),
-) {
-	svc.admin.AskNode(ctx, node, req, done)
 }
 
 // CheckRange runs the same check as an operator's command, for background checks.

@@ -19,7 +19,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router"
 	"github.com/prometheus/client_golang/prometheus"
@@ -31,14 +30,7 @@ import (
 // method.
 type Ranges interface {
 	router.Ranges
-	Statuses() []rangegroup.Status
-	Usage(r ids.RangeID, countKeys bool) (rangegroup.Usage, error)
-	Estimate(span ids.Span, versions int) (keys, bytes int64, err error)
-	Hash(ctx context.Context, r ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error)
-	Quarantine(r ids.RangeID, replica ids.ReplicaID)
-	CollectNow(ctx context.Context, floor ids.Revision) error
-	ExpiredFloor() ids.Revision
-	Room() (written uint64, left int64)
+	admin.Replicas
 }
 
 // Cluster is what the services need to know about the cluster as a whole. The methods without a context
@@ -80,20 +72,10 @@ type Cluster interface {
 }
 
 // Member is one node as etcd's Cluster service shows it.
-type Member struct {
-	ID         ids.NodeID
-	Name       string
-	PeerURLs   []string
-	ClientURLs []string
-	Learner    bool // it has data, but no vote
-}
+type Member = admin.Member
 
 // RaftStatus is what etcd's status reports about its one Raft group. Here it describes the placement group.
-type RaftStatus struct {
-	Leader          ids.NodeID // 0: unknown
-	Term            uint64
-	Commit, Applied uint64
-}
+type RaftStatus = admin.RaftStatus
 
 // Store is the node's storage engine, as operators see it.
 type Store interface {

@@ -74,7 +74,7 @@ func (svc *Services) stillFull(ctx context.Context, nodes []ids.NodeID) bool {
 	req := &pontoonpb.NodeStatusRequest{Ranges: []uint64{uint64(ids.SystemRange)}}
 	answers := make(chan ids.NodeID, len(nodes)) // 0: accepts writes again
 	for _, n := range nodes {
-		svc.askNode(ctx, n, req, func(resp *pontoonpb.NodeStatusResponse, err error) {
+		svc.admin.AskNode(ctx, n, req, func(resp *pontoonpb.NodeStatusResponse, err error) {
 			if err == nil && resp.HasRoom {
 				n = 0
 			}

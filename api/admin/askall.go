@@ -2,10 +2,29 @@ package admin
 
 import (
 	"context"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
+
+// membersToAsk returns the member with an ID, or all members if that is 0.
+func (s *Service) membersToAsk(ctx context.Context, node ids.NodeID) ([]Member, error) {
+	members, err := s.deps.Cluster.Members(ctx, false)
+	if err != nil {
+		return nil, s.deps.ClusterError(ctx, err)
+	}
+	if node == 0 {
+		return members, nil
+	}
+	i := slices.IndexFunc(members, func(m Member) bool { return m.ID == node })
+	if i < 0 {
+		return nil, status.Errorf(codes.NotFound, "pontoon: there is no node %v", node)
+	}
+	return members[i : i+1], nil
+}
 
 // askAll asks nodes at once, and calls take with each answer. The result has the nodes whose answer did not
 // come before ctx ended, or was refused by take, and why.

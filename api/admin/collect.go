@@ -138,7 +138,7 @@ func (s *Service) nodeRoom() *pontoonpb.NodeStatusResponse {
 func (s *Service) liveMembers(ctx context.Context) ([]Member, error) {
 	members, err := s.deps.Cluster.Members(ctx, false)
 	silent := func(m Member) bool { return m.ID != s.deps.Node && !s.deps.Client.Alive(m.ID) }
-	return slices.DeleteFunc(members, silent), err
+	return slices.DeleteFunc(slices.Clone(members), silent), err
 }
 
 // checkHeld returns an error if history below a compaction floor cannot be removed yet.

@@ -31,15 +31,9 @@ func (s *Service) Heat(
 	case <-parent.Done():
 		return nil, status.FromContextError(parent.Err()).Err()
 	}
-	members, err := s.deps.Cluster.Members(parent, false)
+	members, err := s.membersToAsk(parent, ids.NodeID(r.Node))
 	if err != nil {
-		return nil, s.deps.ClusterError(parent, err)
-	}
-	if r.Node != 0 {
-		members = slices.DeleteFunc(members, func(m Member) bool { return uint64(m.ID) != r.Node })
-		if len(members) == 0 {
-			return nil, status.Errorf(codes.NotFound, "pontoon: there is no node %v", ids.NodeID(r.Node))
-		}
+		return nil, err
 	}
 	nodes, failed := s.askHeat(parent, members, r)
 	out := heat.Merge(r, nodes)

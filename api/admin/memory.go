@@ -10,9 +10,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // memoryLinesMax limits how many list flows (see budget.Flow) and clients a node reports.
@@ -22,15 +21,9 @@ const memoryLinesMax = 100
 func (s *Service) Memory(
 	ctx context.Context, r *pontoonpb.MemoryRequest,
 ) (*pontoonpb.MemoryResponse, error) {
-	members, err := s.deps.Cluster.Members(ctx, false)
+	members, err := s.membersToAsk(ctx, ids.NodeID(r.GetNode()))
 	if err != nil {
-		return nil, s.deps.ClusterError(ctx, err)
-	}
-	if r.GetNode() != 0 {
-		members = slices.DeleteFunc(members, func(m Member) bool { return uint64(m.ID) != r.Node })
-		if len(members) == 0 {
-			return nil, status.Errorf(codes.NotFound, "pontoon: there is no node %x", r.Node)
-		}
+		return nil, err
 	}
 	parent := ctx
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)

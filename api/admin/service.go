@@ -126,8 +126,11 @@ type Cluster interface {
 
 // Member is a node of the cluster.
 type Member struct {
-	ID   ids.NodeID
-	Name string
+	ID         ids.NodeID
+	Name       string
+	PeerURLs   []string
+	ClientURLs []string
+	Learner    bool // it has data, but no vote
 }
 
 // RaftStatus describes the placement group, as this node knows it.
