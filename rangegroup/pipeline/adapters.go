@@ -49,21 +49,7 @@ func (n node) Limits() participant.Limits {
 	return participant.Limits{DeletionPiece: n.d.DeletionPiece, DeletionPause: n.d.DeletionPause, LeaseKeys: n.d.LeaseKeys}
 }
 
-func (n node) Transactions() participant.Transactions {
-	if n.d.Transactions == nil {
-		return nil
-	}
-	return txnService(n)
-}
-
-// txnService implements participant.Transactions.
-type txnService struct{ d *Deps }
-
-func (s txnService) Blocked(b participant.Blocked) { s.d.Transactions.Blocked(Blocked(b)) }
-func (s txnService) Wound(a ids.Attempt)           { s.d.Transactions.Wound(a) }
-func (s txnService) Unforgotten(o participant.Unforgotten) {
-	s.d.Transactions.Unforgotten(Unforgotten(o))
-}
+func (n node) Transactions() Transactions { return n.d.Transactions }
 
 // leaseService implements leasestate.Service, with defaults for the optional parts of Leases.
 type leaseService struct{ d *Deps }

@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
 )
 
 // Join is a range leader's request to the sequencer, which travels in the node's next exchange. Answer is the response
@@ -66,16 +67,6 @@ type Claim struct {
 	Unproven *vouch.Authority
 }
 
-// LockedSpan is a span under an exclusive lock of an undecided transaction. Floor is the transaction's
-// commit-after bound: its revision will be greater.
-type LockedSpan struct {
-	Span        ids.Span
-	CommitAfter ids.Revision
-	// Deleting is set if the transaction has committed and the leader is applying its deletions, which may take many
-	// entries. A Settle cannot move such a lock.
-	Deleting bool
-}
-
 // Safe returns the greatest revision at or below which every event on the whole span is final.
 func (c *Claim) Safe() ids.Revision {
 	r := c.Revision
@@ -91,47 +82,13 @@ func (c Claim) AtSafe() Claim {
 	return c
 }
 
-// Transactions is how a range leader informs the node's transaction service. The methods must not block. The
-// same notice is repeated until its cause is gone.
-type Transactions interface {
-	// Blocked says that a request waits for a lock, or that a lock is past its deadline.
-	Blocked(b Blocked)
-	// Wound says that an older transaction waits for a lock of the attempt.
-	Wound(a ids.Attempt)
-	// Unforgotten says that an outcome has been kept for long: the coordinator that should spread it may be
-	// gone.
-	Unforgotten(o Unforgotten)
-}
-
-// Blocked is a lock that a request waits for, or that is past its deadline.
-type Blocked struct {
-	Range        ids.RangeID
-	Attempt      ids.Attempt
-	Anchor       []byte     // addressed key: its range has the outcome
-	Participants []ids.Span // of the whole transaction
-	Spans        []ids.Span // what is locked here
-	// At, if positive, is a revision at which readers wait to read. They need not know the outcome: it is
-	// enough that the transaction's revision will be greater than At (see RaiseCommitAfter).
-	At ids.Revision
-	// Expired says that the lock is past its deadline: this leader has seen it for 2 s. Age is for how long
-	// this leader has seen it.
-	Expired bool
-	Age     time.Duration
-}
-
-// Unforgotten is an outcome that the range of its anchor still keeps.
-type Unforgotten struct {
-	Range        ids.RangeID
-	Attempt      ids.Attempt
-	Anchor       []byte
-	Committed    bool
-	Revision     ids.Revision
-	Participants []ids.Span
-	Age          time.Duration
-	// Awaited is set if the outcome is not overdue, but a change of the range waits for it. The participants should then
-	// stop delaying their Resolves.
-	Awaited bool
-}
+// Package participant declares and documents what concerns transactions.
+type (
+	Transactions = participant.Transactions
+	Blocked      = participant.Blocked
+	Unforgotten  = participant.Unforgotten
+	LockedSpan   = participant.LockedSpan
+)
 
 // Leases is the part of the node's lease service that range leaders use. The methods must not block.
 type Leases interface {

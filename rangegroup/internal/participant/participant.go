@@ -80,28 +80,35 @@ type Limits struct {
 	LeaseKeys     int     // keys of a lease that are locked individually
 }
 
-// Transactions receives the notices that let the transaction service recover from lost coordinators. The methods
-// must not block. A notice is repeated until its cause is gone.
+// Transactions is how a range leader informs the node's transaction service. The methods must not block. The
+// same notice is repeated until its cause is gone.
 type Transactions interface {
-	Blocked(Blocked)
-	Wound(ids.Attempt)
-	Unforgotten(Unforgotten)
+	// Blocked says that a request waits for a lock, or that a lock is past its deadline.
+	Blocked(b Blocked)
+	// Wound says that an older transaction waits for a lock of the attempt.
+	Wound(a ids.Attempt)
+	// Unforgotten says that an outcome has been kept for long: the coordinator that should spread it may be
+	// gone.
+	Unforgotten(o Unforgotten)
 }
 
-// Blocked is a lock that a request waits for, or that is past its deadline. It converts to pipeline.Blocked, which
-// documents the fields.
+// Blocked is a lock that a request waits for, or that is past its deadline.
 type Blocked struct {
 	Range        ids.RangeID
 	Attempt      ids.Attempt
-	Anchor       []byte
-	Participants []ids.Span
-	Spans        []ids.Span
-	At           ids.Revision
-	Expired      bool
-	Age          time.Duration
+	Anchor       []byte     // addressed key: its range has the outcome
+	Participants []ids.Span // of the whole transaction
+	Spans        []ids.Span // what is locked here
+	// At, if positive, is a revision at which readers wait to read. They need not know the outcome: it is
+	// enough that the transaction's revision will be greater than At (see RaiseCommitAfter).
+	At ids.Revision
+	// Expired says that the lock is past its deadline: this leader has seen it for 2 s. Age is for how long
+	// this leader has seen it.
+	Expired bool
+	Age     time.Duration
 }
 
-// Unforgotten is an outcome that its coordinator should have removed by now. It converts to pipeline.Unforgotten.
+// Unforgotten is an outcome that the range of its anchor still keeps.
 type Unforgotten struct {
 	Range        ids.RangeID
 	Attempt      ids.Attempt
@@ -110,7 +117,9 @@ type Unforgotten struct {
 	Revision     ids.Revision
 	Participants []ids.Span
 	Age          time.Duration
-	Awaited      bool
+	// Awaited is set if the outcome is not overdue, but a change of the range waits for it. The participants should then
+	// stop delaying their Resolves.
+	Awaited bool
 }
 
 // Metrics are shared by the participants of a node.

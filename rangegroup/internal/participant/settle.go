@@ -112,12 +112,14 @@ func (p *Participant) RaiseCommitAfter(a ids.Attempt, floor ids.Revision) {
 	}
 }
 
-// LockedSpan is a span that an undecided transaction may write, at a revision above CommitAfter. It converts to
-// pipeline.LockedSpan.
+// LockedSpan is a span under an exclusive lock of an undecided transaction. Its revision will be greater than
+// CommitAfter.
 type LockedSpan struct {
 	Span        ids.Span
 	CommitAfter ids.Revision
-	Deleting    bool
+	// Deleting is set if the transaction has committed and the leader is applying its deletions, which may take many
+	// entries. A Settle cannot move such a lock.
+	Deleting bool
 }
 
 // Locked returns the locks that a claim of revision at does not cover.
