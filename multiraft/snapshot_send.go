@@ -3,7 +3,6 @@ package multiraft
 import (
 	"cmp"
 	"errors"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft/internal/catchup"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
@@ -12,13 +11,7 @@ import (
 )
 
 // Sending is a copy that this node sends: a snapshot, and then the log that was written meanwhile.
-type Sending struct {
-	Range ids.RangeID
-	To    ids.NodeID
-	// Total is an estimate. 0 means that it is unknown.
-	Done, Total int64
-	Since       time.Time
-}
+type Sending = snapshot.Transfer
 
 // SetSnapshotRate overrides Config.SnapshotBytesPerSecond, also for the snapshots in flight. 0 restores it.
 func (h *Host) SetSnapshotRate(bytesPerSecond int64) {
@@ -26,13 +19,7 @@ func (h *Host) SetSnapshotRate(bytesPerSecond int64) {
 }
 
 // Sending returns the copies that this node sends now, by range.
-func (h *Host) Sending() []Sending {
-	all := []Sending{}
-	for _, t := range h.sender.Transfers() {
-		all = append(all, Sending(t))
-	}
-	return all
-}
+func (h *Host) Sending() []Sending { return h.sender.Transfers() }
 
 // snapshotSource queues the snapshots that one replica sends. Its jobs run on other goroutines, so they read only
 // what the group publishes.
