@@ -504,13 +504,13 @@ func (m *crashModel) restore(s RangeState, fresh mvccModel, destroy []ids.RangeI
 	r := s.Descriptor.ID
 	cleared := s.Descriptor.Span
 	if own, ok := m.ranges[r]; ok {
-		cleared = hull(cleared, own.state.Descriptor.Span)
+		cleared = ids.Hull(cleared, own.state.Descriptor.Span)
 		if own.state.Replica != s.Replica {
 			m.tombstones[r] = own.state.Replica
 		}
 	}
 	for _, d := range destroy {
-		cleared = hull(cleared, m.ranges[d].state.Descriptor.Span)
+		cleared = ids.Hull(cleared, m.ranges[d].state.Descriptor.Span)
 		m.remove(d)
 	}
 	m.clear(cleared)

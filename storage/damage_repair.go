@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -46,7 +47,7 @@ func (d *Damage) repair(ctx context.Context) {
 	if d.finish() {
 		d.e.reclaimer.wake()
 	}
-	if err != nil && pause(ctx, repairRetry) {
+	if err != nil && clock.Sleep(ctx, repairRetry) {
 		d.e.rare.Warn("failed to repair a corrupt table; will retry", zap.Error(err))
 		d.e.wake(&d.repairing)
 	}

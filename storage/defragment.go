@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -96,14 +97,14 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 		case stepsLeft == 0:
 			return errGarbageRemains
 		case sp.retained:
-			if !pause(ctx, probePauseMin) {
+			if !clock.Sleep(ctx, probePauseMin) {
 				return ctx.Err()
 			}
 		case st.futileAfter(previous):
 			incomplete = errNothingFreed
 			d.skip = append(d.skip, st.keys())
 		case sp.blocked():
-			if !pause(ctx, surveyPause) {
+			if !clock.Sleep(ctx, surveyPause) {
 				return ctx.Err()
 			}
 		default:
@@ -144,7 +145,7 @@ func (r *reclaimer) awaitSpace(ctx context.Context, before diskUsage) error {
 		if time.Now().After(deadline) {
 			return errFilesRetained
 		}
-		if !pause(ctx, probePauseMin) {
+		if !clock.Sleep(ctx, probePauseMin) {
 			return ctx.Err()
 		}
 	}

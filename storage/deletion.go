@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -124,7 +125,7 @@ func (d *Deletion) BytesPerKey() float64 {
 func (d *Deletion) follow(liveKeys int64) {
 	d.update(liveKeys)
 	for wait := time.Millisecond; !d.loaded.Load() && d.estimate.Load().incomplete && wait < estimateTimeout/2; wait *= 2 {
-		if !pause(d.e.working, wait) {
+		if !clock.Sleep(d.e.working, wait) {
 			return
 		}
 		d.update(liveKeys)

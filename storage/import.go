@@ -269,7 +269,7 @@ func (i *Import) finish(s RangeState, destroy []ids.RangeID) error {
 		gone = append(gone, own)
 	}
 	if had {
-		cleared = hull(cleared, dataSpan(own.Descriptor))
+		cleared = ids.Hull(cleared, dataSpan(own.Descriptor))
 	}
 	for _, r := range destroy {
 		old, ok, err := i.e.Range(r)
@@ -283,7 +283,7 @@ func (i *Import) finish(s RangeState, destroy []ids.RangeID) error {
 		if !d.Overlaps(cleared) {
 			return fmt.Errorf("storage: %v does not overlap %v, whose snapshot would destroy it", old.Descriptor, s.Descriptor)
 		}
-		cleared = hull(cleared, d)
+		cleared = ids.Hull(cleared, d)
 		gone = append(gone, old)
 	}
 	if done, err := i.commitSmall(&s, gone, cleared); done || err != nil {
@@ -343,17 +343,6 @@ func (i *Import) ingest(s RangeState, gone []RangeState, cleared ids.Span) error
 	})
 	i.e.index.end(ticket, err)
 	return err
-}
-
-// hull returns the smallest span that covers two overlapping ones.
-func hull(a, b ids.Span) ids.Span {
-	if bytes.Compare(b.Start, a.Start) < 0 {
-		a.Start = b.Start
-	}
-	if bytes.Compare(b.End, a.End) > 0 {
-		a.End = b.End
-	}
-	return a
 }
 
 // writeState writes the table of the class by range id: the state of the imported range, and tombstones for

@@ -1,9 +1,6 @@
 package storage
 
-import (
-	"context"
-	"time"
-)
+import "context"
 
 // job is background work of the engine. It has a goroutine only while there is something to do.
 type job struct {
@@ -32,16 +29,4 @@ func (e *Engine) due(j *job) bool {
 	defer e.mu.Unlock()
 	j.running, j.again = j.again && e.working.Err() == nil, false
 	return j.running
-}
-
-// pause waits, and reports whether the context is still active.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

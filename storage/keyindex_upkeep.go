@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -180,7 +181,7 @@ func (x *keyIndex) endFill(s *segment, err error) (end []byte) {
 // tidyIndex tidies the index after tidyDelay.
 func (e *Engine) tidyIndex(ctx context.Context) {
 	settled := e.index.settled.Load()
-	if pause(ctx, tidyDelay) {
+	if clock.Sleep(ctx, tidyDelay) {
 		e.index.tidy(settled)
 	}
 }

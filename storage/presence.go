@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 )
 
 // Writes and syncs of an open file succeed after it was deleted, or its directory was moved, replaced or unmounted. The
@@ -37,7 +38,7 @@ func (d *disk) track(f *criticalFile, name string) {
 }
 
 func (d *disk) watchPresence(ctx context.Context) {
-	for pause(ctx, presenceEvery) {
+	for clock.Sleep(ctx, presenceEvery) {
 		for f, open := range d.presence.files.Range {
 			gone, err := d.checkPresence(open.(openFile))
 			if _, inUse := d.presence.files.Load(f); err == nil || !inUse { // Pebble removes a file after closing it

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -274,7 +275,7 @@ func (r *reclaimer) survey(ctx context.Context) (*survey, space, error) {
 	repaired := r.e.Damage.repairedFiles()
 	s, err := r.surveyor.survey(repaired)
 	for wait := time.Millisecond; err == nil && !s.complete && wait < estimateTimeout/2; wait *= 2 {
-		if !pause(ctx, wait) {
+		if !clock.Sleep(ctx, wait) {
 			return nil, space{}, ctx.Err()
 		}
 		s, err = r.surveyor.survey(repaired)
@@ -342,7 +343,7 @@ func (r *reclaimer) awaitVerdict(ctx context.Context) {
 		if !deleting && r.retention.review(r.e) {
 			return
 		}
-		if !pause(ctx, wait) {
+		if !clock.Sleep(ctx, wait) {
 			return
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -77,13 +78,13 @@ func congest(disk *diskio.Disk) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for pause(ctx, 10*time.Millisecond) {
+		for clock.Sleep(ctx, 10*time.Millisecond) {
 			disk.ObserveSync(time.Second)
 		}
 	})
 	wg.Go(func() {
 		backup := disk.Begin(diskio.Backup)
-		for pause(ctx, time.Millisecond) {
+		for clock.Sleep(ctx, time.Millisecond) {
 			_ = backup.Pace(ctx, diskio.StepBytes) // it fails only when ctx ends
 		}
 	})

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 )
 
@@ -66,5 +67,5 @@ func (d *disk) tablesChanged() {
 
 func (d *disk) measureDepth(ctx context.Context) {
 	d.e.IO.SetDepth(int(d.e.db.Metrics().Levels[0].Sublevels))
-	pause(ctx, depthEvery)
+	clock.Sleep(ctx, depthEvery)
 }
