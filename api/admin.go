@@ -42,8 +42,8 @@ func (svc *Services) newAdmin(deps Deps) *admin.Service {
 			return nil
 		},
 		Admit: func(ctx context.Context, bytes int64) (func(), error) {
-			a, err := svc.admit(ctx, budget.Reads, 0, bytes)
-			return a.done, err
+			grant, err := svc.admit(ctx, budget.Reads, bytes)
+			return grant.Done, err
 		},
 	})
 }

@@ -31,57 +31,16 @@ const (
 	readBytes = 64 << 10
 )
 
-// admission is what a request was admitted with.
-type admission struct {
-	svc   *Services
-	grant budget.Grant
-	size  int64 // for Config.InFlightBytes
-}
-
-// admit admits a request of a class, or refuses it. size is that of its keys and values, and bytes is what it
-// takes of the memory. Unless there is an error, the caller must call done.
-func (svc *Services) admit(ctx context.Context, c budget.Class, size, bytes int64) (a admission, err error) {
-	a = admission{svc: svc, size: size}
-	if !a.count() {
-		svc.overloaded.Inc()
-		return a, rpctypes.ErrGRPCRequestTooManyRequests
+// admit reserves the memory for a request of a class, or refuses it. Unless there is an error, the caller must release the grant.
+func (svc *Services) admit(ctx context.Context, c budget.Class, bytes int64) (budget.Grant, error) {
+	if g, ok := svc.memory.TakeNow(c, bytes); ok { // without identifying the user
+		return g, nil
 	}
-	var ok bool
-	if a.grant, ok = svc.memory.TakeNow(c, bytes); ok { // without identifying the user
-		return a, nil
+	g, err := svc.memory.Take(ctx, c, budget.Flow{Client: svc.guard.User(ctx)}, bytes)
+	if err != nil {
+		return g, svc.refused(ctx, err)
 	}
-	if a.grant, err = svc.memory.Take(ctx, c, budget.Flow{Client: svc.guard.User(ctx)}, bytes); err != nil {
-		a.done()
-		return a, svc.refused(ctx, err)
-	}
-	return a, nil
-}
-
-// count counts the request as under way, unless the configured limits are reached.
-func (a *admission) count() bool {
-	svc := a.svc
-	if svc.cfg.InFlightMax <= 0 && svc.cfg.InFlightBytes <= 0 {
-		return true
-	}
-	requests, bytes := svc.inFlight.requests.Add(1), svc.inFlight.bytes.Add(a.size)
-	if (svc.cfg.InFlightMax <= 0 || requests <= svc.cfg.InFlightMax) &&
-		(svc.cfg.InFlightBytes <= 0 || bytes <= svc.cfg.InFlightBytes) {
-		return true
-	}
-	a.done()
-	return false
-}
-
-// admitNow is admit if that is possible without waiting.
-func (svc *Services) admitNow(c budget.Class, size, bytes int64) (a admission, ok bool) {
-	a = admission{svc: svc, size: size}
-	if !a.count() {
-		return a, false
-	}
-	if a.grant, ok = svc.memory.TakeNow(c, bytes); !ok {
-		a.done()
-	}
-	return a, ok
+	return g, nil
 }
 
 // awaitDisks waits until the replicas of a write can absorb it, or rejects it.
@@ -104,21 +63,13 @@ func writtenSpans(m *router.Mutation) []ids.Span {
 	return []ids.Span{m.Span}
 }
 
-// covers reports whether the admission has the memory for the response of a small read, or gets it at once.
-func (a *admission) covers(resp *pb.RangeResponse) bool {
+// covers reports whether a grant has the memory for the response of a small read, or gets it at once.
+func covers(g *budget.Grant, resp *pb.RangeResponse) bool {
 	if sendbuf.SizeOf(resp) < sendbuf.CountedBytes {
 		return true
 	}
-	more := int64(proto.Size(resp)) - a.grant.Bytes()
-	return more <= 0 || a.grant.More(more)
-}
-
-func (a *admission) done() {
-	a.grant.Done()
-	if svc := a.svc; svc.cfg.InFlightMax > 0 || svc.cfg.InFlightBytes > 0 {
-		svc.inFlight.requests.Add(-1)
-		svc.inFlight.bytes.Add(-a.size)
-	}
+	more := int64(proto.Size(resp)) - g.Bytes()
+	return more <= 0 || g.More(more)
 }
 
 // refused returns the client's error for a request that got no memory. Nothing of it was executed.

@@ -139,10 +139,6 @@ type Config struct {
 	// ElectionTimeout (default 1 s) scales the timeouts. A client request may take 5 s and two election
 	// timeouts.
 	ElectionTimeout time.Duration
-	// InFlightMax bounds the client requests in flight, and InFlightBytes the bytes of writes among them. 0:
-	// only Deps.Memory does. Further requests get etcd's "too many requests".
-	InFlightMax   int64
-	InFlightBytes int64
 	// SlowRequest is the duration from which on a request is logged, with the time of each phase (default 300
 	// ms).
 	SlowRequest time.Duration

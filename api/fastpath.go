@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/api/grpcserver"
 	"github.com/pontoon-kv/pontoon/api/inflight"
 	"github.com/pontoon-kv/pontoon/api/sendbuf"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/namespace"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -64,16 +65,16 @@ func unlessTraced(methods map[string]*grpcserver.Quick, s Sampler) {
 // fastPathCall is a call on the fast path that waits for the response of a range's leader.
 type fastPathCall struct {
 	*fastPathMethod
-	call      grpcserver.Waiting
-	ctx       context.Context // the call's context, with the result of authorization
-	metrics   *methodMetrics
-	client    *versionCounters
-	req       proto.Message   // with full keys
-	user      string          // for the audit log
-	turn      inflight.Ticket // held until the response, so that a retry does not queue again
-	admission admission
-	begun     time.Time
-	finished  atomic.Bool // set by the leader's response or by cancellation, whichever comes first
+	call     grpcserver.Waiting
+	ctx      context.Context // the call's context, with the result of authorization
+	metrics  *methodMetrics
+	client   *versionCounters
+	req      proto.Message   // with full keys
+	user     string          // for the audit log
+	turn     inflight.Ticket // held until the response, so that a retry does not queue again
+	memory   budget.Grant
+	begun    time.Time
+	finished atomic.Bool // set by the leader's response or by cancellation, whichever comes first
 
 	namespaced bool // ctx is bound to a namespace
 	inAudit    bool // see enterAudit
@@ -117,13 +118,13 @@ func (c *fastPathCall) queue(cost int64, size int, lane inflight.Lane, start fun
 	w.Enqueue(cost, lane)
 }
 
-// tryFinish ends the wait and releases the call's admission. It returns true only to the first caller, who must
+// tryFinish ends the wait and releases the call's memory. It returns true only to the first caller, who must
 // respond.
 func (c *fastPathCall) tryFinish() bool {
 	if !c.finished.CompareAndSwap(false, true) {
 		return false
 	}
-	c.admission.done()
+	c.memory.Done()
 	return true
 }
 

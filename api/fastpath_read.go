@@ -67,14 +67,14 @@ func (rd *fastPathRead) lane() inflight.Lane {
 func (rd *fastPathRead) start() (ok bool) {
 	svc := rd.in.svc
 	call := rd.call
-	rd.admission, ok = svc.admitNow(budget.Reads, 0, readBytes)
+	rd.memory, ok = svc.memory.TakeNow(budget.Reads, readBytes)
 	if !ok {
 		return false
 	}
 	rd.get.Run = call.Run
 	rd.get.Done = rd.done
 	if !rd.get.Begin(rd.ctx, svc.client, rd.req.(*pb.RangeRequest)) {
-		rd.admission.done()
+		rd.memory.Done()
 		return false
 	}
 	call.Notify(rd)

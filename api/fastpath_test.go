@@ -211,17 +211,17 @@ func TestQuickPutLeft(t *testing.T) {
 		n := c.nodes[1]
 		for _, tc := range []struct {
 			name string
-			cfg  Config
 			set  func()
 			req  *pb.PutRequest
 		}{
-			{"bad request", Config{}, nil, &pb.PutRequest{}},
-			{"too many requests", Config{InFlightMax: 1, InFlightBytes: 1}, nil, put("k", "v")},
-			{"a full disk", Config{}, func() {
+			{"bad request", nil, &pb.PutRequest{}},
+			{"no memory", func() { n.deps.Memory.Count(budget.Writes, 1<<30) }, put("k", "v")},
+			{"a full disk", func() {
+				n.deps.Memory.Count(budget.Writes, -1<<30)
 				n.alarms = []*pb.AlarmMember{{MemberID: 2, Alarm: pb.AlarmType_NOSPACE}}
 			}, put("k", "v")},
 		} {
-			q := fastPathNode(t, n, tc.cfg)
+			q := fastPathNode(t, n, Config{})
 			n.get(t, get("k"))
 			if tc.set != nil {
 				tc.set()

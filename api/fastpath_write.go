@@ -77,7 +77,7 @@ func (w *fastPathWrite) resume() {
 }
 
 func (w *fastPathWrite) send() {
-	w.turn, w.admission = w.pending.turn, w.pending.memory // from now on, the call releases them
+	w.turn, w.memory = w.pending.turn, w.pending.memory // from now on, the call releases them
 	defer w.recoverPanic()
 	w.timer = time.AfterFunc(w.in.svc.timeout, w.expired)
 	w.first.Send(w.ctx, w.done)

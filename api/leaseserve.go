@@ -52,13 +52,13 @@ func (s *leaseServer) begin(
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	a, err := svc.admit(ctx, budget.Reads, 0, requestBytes)
+	grant, err := svc.admit(ctx, budget.Reads, requestBytes)
 	if err != nil {
 		turn.Cancel()
 		return nil, nil, nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, svc.timeout)
-	return ctx, svc.leases, func(result *error) { cancel(); a.done(); turn.Done(*result) }, nil
+	return ctx, svc.leases, func(result *error) { cancel(); grant.Done(); turn.Done(*result) }, nil
 }
 
 // LeaseGrant implements etcdserverpb.LeaseServer.

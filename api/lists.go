@@ -78,7 +78,7 @@ func (svc *Services) maySend(resp *pb.RangeResponse) bool {
 // readSmall reads few keys, with the memory that reading them takes.
 func (svc *Services) readSmall(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	for bytes := readBytes + min(wholeCopies*svc.sizes.small.Load(), svc.memory.Most(budget.Reads)/2); ; {
-		a, err := svc.admit(ctx, budget.Reads, 0, bytes)
+		grant, err := svc.admit(ctx, budget.Reads, bytes)
 		if err != nil {
 			return nil, err
 		}
@@ -86,8 +86,8 @@ func (svc *Services) readSmall(ctx context.Context, r *pb.RangeRequest) (*pb.Ran
 		if err == nil {
 			svc.sizes.noteSmall(resp)
 		}
-		fits := err != nil || a.covers(resp)
-		a.done()
+		fits := err != nil || covers(&grant, resp)
+		grant.Done()
 		if fits {
 			return resp, err
 		}
@@ -102,12 +102,12 @@ func (svc *Services) list(ctx context.Context, r *pb.RangeRequest, turn *infligh
 		turn.Done(nil)
 		return svc.large(ctx, r, last/r.Limit+1)
 	}
-	a, err := svc.admit(ctx, budget.Reads, 0, 2*int64(svc.cfg.FirstReadBytes))
+	grant, err := svc.admit(ctx, budget.Reads, 2*int64(svc.cfg.FirstReadBytes))
 	if err != nil {
 		return nil, err
 	}
 	resp, each, err := svc.client.ReadSome(ctx, r, svc.cfg.FirstReadBytes)
-	a.done()
+	grant.Done()
 	if err != nil || resp != nil && svc.maySend(resp) {
 		return resp, err
 	}

@@ -70,12 +70,12 @@ func TestFastPathQueues(t *testing.T) {
 func TestTicketsAreReturned(t *testing.T) {
 	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[1]
-		methods := fastPathCalls(t, n, Config{FirstReadBytes: 1, InFlightBytes: 10})
+		methods := fastPathCalls(t, n, Config{FirstReadBytes: 1})
 		n.put(t, "a", "v")
 		for range 300 {
 			n.put(t, "k", "v")
 			n.get(t, &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")})
-			for _, req := range []proto.Message{put("k", "v"), put("k", "above the limit"), get("k")} {
+			for _, req := range []proto.Message{put("k", "v"), get("k")} {
 				method := pb.KV_Put_FullMethodName
 				if _, ok := req.(*pb.RangeRequest); ok {
 					method = pb.KV_Range_FullMethodName
@@ -84,6 +84,11 @@ func TestTicketsAreReturned(t *testing.T) {
 					<-call.answers
 				}
 			}
+			all := n.deps.Memory.Hold(budget.Writes, budget.Flow{}, 1<<30)
+			if methods[pb.KV_Put_FullMethodName].Begin(newCall(t.Context(), t), put("k", "v")) {
+				t.Fatal("a put has begun without memory")
+			}
+			all.Done()
 		}
 		n.services.gate.TryAdmit(t.Context(), 1, func() inflight.Lane {
 			t.Error("the idle node counts as loaded")

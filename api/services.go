@@ -71,15 +71,11 @@ type Services struct {
 	shutdown      context.Context // ends when the node shuts down
 	endCalls      context.CancelFunc
 
-	memory   *budget.Broker
-	sizes    sizes
-	unsent   atomic.Pointer[sendbuf.Tracker] // of the server, if there is one
-	limited  *zap.Logger                     // for messages that clients can cause
-	inFlight requestCount
+	memory  *budget.Broker
+	sizes   sizes
+	unsent  atomic.Pointer[sendbuf.Tracker] // of the server, if there is one
+	limited *zap.Logger                     // for messages that clients can cause
 }
-
-// requestCount counts requests, and the bytes of the writes among them.
-type requestCount struct{ requests, bytes atomic.Int64 }
 
 // New checks the configuration. It starts nothing: the first request does.
 func New(cfg Config, deps Deps) (*Services, error) {

@@ -408,11 +408,11 @@ func TestSystemNeverWaits(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		for range 2 { // two at once, because a class's only request may exceed its share
-			a, err := n.services.admit(ctx, budget.System, 0, requestBytes)
+			grant, err := n.services.admit(ctx, budget.System, requestBytes)
 			if err != nil {
 				t.Error(err)
 			}
-			defer a.done()
+			defer grant.Done()
 		}
 		if took := time.Since(begun); took > 0 {
 			t.Errorf("they waited for %v", took)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/clienttest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -36,40 +37,36 @@ func TestPutFromEveryNode(t *testing.T) {
 	})
 }
 
+// TestOverload: requests in flight hold memory, and others are rejected until they have released it.
 func TestOverload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1)
 		defer c.close()
-		held := &clienttest.Held{}
-		c.nodes[1].OnSubmit = held.Add
-		svc := c.nodes[1].open(t, Config{InFlightMax: 2, InFlightBytes: 100})
+		n, held := c.nodes[1], &clienttest.Held{}
+		n.OnSubmit = held.Add
+		n.deps.Memory = budget.New(32 * mib)
+		svc := n.open(t, Config{})
+		large := put("k", string(make([]byte, mib)))
+		// This leaves room for one large write, and for nothing else.
+		others := n.deps.Memory.Hold(budget.Writes, budget.Flow{}, 28*mib-2*requestBytes-writeCopies*mib)
 		first := make(chan error, 1)
 		go func() {
-			_, err := svc.KV().Put(context.Background(), put("k", "v"))
+			_, err := svc.KV().Put(context.Background(), large)
 			first <- err
 		}()
 		synctest.Wait()
-		if _, err := svc.KV().Put(context.Background(), put("k", string(make([]byte, 100)))); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
-			t.Errorf("too many bytes: %v", err)
-		}
-		go func() {
-			_, err := svc.KV().Put(context.Background(), put("k", "v"))
-			first <- err
-		}()
-		synctest.Wait()
-		if _, err := svc.KV().Range(context.Background(), get("k")); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
-			t.Errorf("too many requests: %v", err)
+		if _, err := svc.KV().Put(context.Background(), large); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+			t.Errorf("a second write: %v", err)
 		}
 		for _, done := range held.Take() {
 			done(&pb.PutResponse{}, nil)
 		}
-		for range 2 {
-			if err := <-first; err != nil {
-				t.Error(err)
-			}
+		if err := <-first; err != nil {
+			t.Error(err)
 		}
-		if n, b := svc.inFlight.requests.Load(), svc.inFlight.bytes.Load(); n != 0 || b != 0 {
-			t.Errorf("%d requests with %d bytes count as in flight at the end", n, b)
+		others.Done()
+		if usage, _ := n.deps.Memory.Usage(); usage[budget.Writes].Granted != 0 {
+			t.Errorf("writes hold %d bytes at the end", usage[budget.Writes].Granted)
 		}
 	})
 }

@@ -64,7 +64,7 @@ type pendingWrite struct {
 	size int
 
 	turn               inflight.Ticket
-	memory             admission
+	memory             budget.Grant
 	hasTurn, hasMemory bool
 }
 
@@ -121,18 +121,18 @@ func (w *pendingWrite) tryTurn() bool {
 }
 
 func (w *pendingWrite) awaitMemory() (err error) {
-	w.memory, err = w.svc.admit(w.ctx, budget.Writes, int64(w.size), w.bytes())
+	w.memory, err = w.svc.admit(w.ctx, budget.Writes, w.bytes())
 	w.hasMemory = err == nil
 	return err
 }
 
 func (w *pendingWrite) tryMemory() bool {
-	w.memory, w.hasMemory = w.svc.admitNow(budget.Writes, int64(w.size), w.bytes())
+	w.memory, w.hasMemory = w.svc.memory.TakeNow(budget.Writes, w.bytes())
 	return w.hasMemory
 }
 
 func (w *pendingWrite) releaseMemory() {
 	if w.hasMemory {
-		w.memory.done()
+		w.memory.Done()
 	}
 }

@@ -30,7 +30,7 @@ func TestMainSize(t *testing.T) {
 var fieldsAllowed = map[string]int{
 	"cmd/pontoon/node.Node": 49,
 	"multiraft.Host":        40,
-	"api.Services":          38,
+	"api.Services":          37,
 	"storage.Engine":        38,
 }
 
