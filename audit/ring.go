@@ -1,6 +1,10 @@
 package audit
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/pontoon-kv/pontoon/internal/tasks"
+)
 
 const (
 	// ringBytes limits the records that wait for the writer. At 100,000 puts a second, it bridges more than a second in
@@ -68,10 +72,10 @@ func (r *ring) push(e entry) bool {
 	*used += size
 	r.entries = append(r.entries, e)
 	if len(r.entries) == 1 {
-		signal(r.filled)
+		tasks.Signal(r.filled)
 	}
 	if e.class == rootChange || e.class == operatorChange {
-		signal(r.urgent)
+		tasks.Signal(r.urgent)
 	}
 	return true
 }
@@ -84,11 +88,4 @@ func (r *ring) drain(spent []entry) []entry {
 	r.entries = spent[:0]
 	r.bytes, r.rootBytes, r.operatorBytes = 0, 0, 0
 	return all
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

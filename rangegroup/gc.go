@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
@@ -163,12 +164,7 @@ func (c *collector) enqueue(r *Replica) {
 	}
 }
 
-func (c *collector) wake() {
-	select {
-	case c.work <- struct{}{}:
-	default:
-	}
-}
+func (c *collector) wake() { tasks.Signal(c.work) }
 
 func (c *collector) runRemovals() {
 	for {

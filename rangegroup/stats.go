@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/pontoon-kv/pontoon/storage/rangestats"
@@ -95,10 +96,7 @@ func (s *scanner) add(r *Replica, p scanPriority) {
 		r.stats.queued.Store(int32(p))
 		s.queues[p] = append(s.queues[p], r)
 	}
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	tasks.Signal(s.wake)
 }
 
 func (s *scanner) start(disk *diskio.Disk) {

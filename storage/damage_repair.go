@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -79,10 +80,7 @@ func (d *Damage) scanReported() error {
 		if len(keys) > 0 {
 			d.e.log.Error("found a corrupt block; the replicas that it holds will be replaced; check the disk",
 				zap.String("file", name), zap.String("cause", causes[len(causes)-1]))
-			select {
-			case d.found <- struct{}{}:
-			default:
-			}
+			tasks.Signal(d.found)
 		}
 	}
 	return nil

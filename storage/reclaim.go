@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -97,10 +98,7 @@ func (r *reclaimer) wake() {
 
 // wakeNow makes the job run without its pause.
 func (r *reclaimer) wakeNow() {
-	select {
-	case r.requested <- struct{}{}:
-	default:
-	}
+	tasks.Signal(r.requested)
 	r.e.wake(&r.job)
 }
 

@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 )
 
 // unlimited is the room on a disk of unknown size without a quota. Adding sizes to it does not overflow.
@@ -52,10 +53,7 @@ func (e *Engine) countWritten(bytes uint64) {
 	if total/step == (total-bytes)/step {
 		return
 	}
-	select {
-	case e.disk.filling <- struct{}{}:
-	default:
-	}
+	tasks.Signal(e.disk.filling)
 }
 
 // diskSpace is one measurement of the disk. If its size is unknown, it has unlimited space and no reserve.

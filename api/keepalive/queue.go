@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -63,13 +64,6 @@ func NewQueue(memory *budget.Broker, renew RenewFunc) *Queue {
 	}
 }
 
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // Add takes a request. It waits while the window is full or memory is short, and fails only if ctx ends.
 func (q *Queue) Add(ctx context.Context, id int64) error {
 	for !q.reserve() {
@@ -122,7 +116,7 @@ func (q *Queue) enqueue(id int64) *renewal {
 		return nil
 	}
 	if q.ordered = append(q.ordered, r); len(q.ordered) == 1 {
-		signal(q.wake)
+		tasks.Signal(q.wake)
 	}
 	return r
 }
@@ -135,7 +129,7 @@ func (q *Queue) start(r *renewal) {
 		if r.late && !r.behind {
 			q.ready = append(q.ready, r)
 		}
-		signal(q.wake)
+		tasks.Signal(q.wake)
 	})
 }
 
@@ -145,7 +139,7 @@ func (q *Queue) CloseSend() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
-	signal(q.wake)
+	tasks.Signal(q.wake)
 }
 
 // Respond sends responses until all are sent after CloseSend. It returns the first error of a renewal, of send or of ctx.
@@ -182,7 +176,7 @@ func (q *Queue) Respond(ctx context.Context, send func(*pb.LeaseKeepAliveRespons
 func (q *Queue) take() (r *renewal, late <-chan time.Time, finished bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	defer signal(q.room)
+	defer tasks.Signal(q.room)
 	for len(q.ready) == 0 && len(q.ordered) > 0 {
 		head := q.ordered[0]
 		switch {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -113,12 +114,7 @@ func (k *Keeper) Offer(encoded []byte) {
 }
 
 // Wake makes Run read the local replica.
-func (k *Keeper) Wake() {
-	select {
-	case k.wake <- struct{}{}:
-	default:
-	}
-}
+func (k *Keeper) Wake() { tasks.Signal(k.wake) }
 
 // Run stores the newer lists of the local replica and of peers. It returns ErrRemoved, a disk's error, or that of ctx.
 func (k *Keeper) Run(ctx context.Context) (err error) {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -49,10 +50,7 @@ func (n *Node) admit(from ids.NodeID, m *pontoonpb.RaftMessage) bool {
 	}
 	r := n.replica(id)
 	if r != nil && r.unconfirmed.Load() != nil {
-		select {
-		case r.recheck <- struct{}{}: // the sender may have all confirmations
-		default:
-		}
+		tasks.Signal(r.recheck) // the sender may have all confirmations
 		return false
 	}
 	d, self := r.identity()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -31,10 +32,7 @@ func (p *descriptions) add(ds ...*ids.Descriptor) {
 			p.pending[d.ID] = d
 		}
 	}
-	select {
-	case p.kick <- struct{}{}:
-	default:
-	}
+	tasks.Signal(p.kick)
 }
 
 func (p *descriptions) take() map[ids.RangeID]*ids.Descriptor {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -39,10 +40,7 @@ func (m *diskMonitor) probing() bool {
 
 func (m *diskMonitor) requestProbes() {
 	m.asked.Store(new(time.Now()))
-	select {
-	case m.kick <- struct{}{}:
-	default:
-	}
+	tasks.Signal(m.kick)
 }
 
 func (a *Agent) runProbes(ctx context.Context) {

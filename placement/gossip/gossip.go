@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
@@ -143,7 +144,7 @@ func (g *Gossip) Say(n Notice) {
 	g.notice = n
 	g.mu.Unlock()
 	if !same {
-		signal(g.said)
+		tasks.Signal(g.said)
 	}
 }
 
@@ -268,13 +269,6 @@ func (g *Gossip) missing() (out []ids.NodeID) {
 	return out
 }
 
-func signal(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}
-
 // events gets memberlist's events, under memberlist's lock.
 type events struct{ g *Gossip }
 
@@ -300,7 +294,7 @@ func (g *Gossip) note(n *memberlist.Node, alive bool) {
 	g.members[id] = Member{Node: id, Alive: alive, Notice: notice}
 	g.changed = append(g.changed, id)
 	g.mu.Unlock()
-	signal(g.news)
+	tasks.Signal(g.news)
 }
 
 // delegate answers memberlist's questions.

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 )
 
 // Buffers is the memory for events on their way to watchers: one limit for all of a node's queues, within the class
@@ -84,12 +86,7 @@ func (p *Buffers) Count(bytes int64) {
 }
 
 // Check makes Run look for buffers to evict. Call it about once a second, because no call marks a buffer's stall.
-func (p *Buffers) Check() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
-}
+func (p *Buffers) Check() { tasks.Signal(p.wake) }
 
 // Run evicts buffers until ctx is done. Without it, the limit still holds, but memory is never reclaimed.
 func (p *Buffers) Run(ctx context.Context) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -73,7 +74,7 @@ func (g *Guard) followCluster() {
 		g.cfg.Logger.Warn("the member that refused this data directory was removed; writes that only it had are given up",
 			zap.String("member", g.name(by)))
 		g.mu.history.RefusedBy, g.mu.history.Refusal, g.mu.historyChanged = 0, "", true
-		wake(g.store)
+		tasks.Signal(g.store)
 	}
 }
 
@@ -83,7 +84,7 @@ func (g *Guard) due(started time.Time, tick bool) (due []ids.NodeID) {
 	defer g.mu.Unlock()
 	g.decideLocked(started)
 	if tick && g.mu.marksChanged {
-		wake(g.store)
+		tasks.Signal(g.store)
 	}
 	mark := g.markLocked()
 	for id, p := range g.mu.peers {
@@ -99,7 +100,7 @@ func (g *Guard) due(started time.Time, tick bool) (due []ids.NodeID) {
 
 func (g *Guard) greetSoonLocked(p *peer) {
 	p.urgent = true
-	wake(g.announce)
+	tasks.Signal(g.announce)
 }
 
 // call exchanges greetings with whichever process responds at a member's address.
@@ -144,7 +145,7 @@ func (g *Guard) calledLocked(to ids.NodeID, p *peer, sent *pontoonpb.Greeting, r
 		g.rememberLocked(to, p)
 	}
 	if p.urgent || !g.active.Load() {
-		wake(g.announce)
+		tasks.Signal(g.announce)
 	}
 }
 

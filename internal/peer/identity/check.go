@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -256,7 +257,7 @@ func (g *Guard) acceptLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, di
 	g.rememberLocked(from, p)
 	if m.Contested && g.active.Load() {
 		g.mu.historyChanged = true // any synced write leaves the copy behind
-		wake(g.store)
+		tasks.Signal(g.store)
 	}
 }
 

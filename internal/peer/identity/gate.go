@@ -156,10 +156,10 @@ func (p *peer) excluded() bool { return p.blocked || p.said != nil && !p.said.Ac
 func (g *Guard) changedLocked(id ids.NodeID, p *peer) {
 	if blocked, excluded := (*g.excluded.Load())[id]; excluded != p.excluded() || blocked != p.blocked {
 		g.publishLocked()
-		wake(g.announce)
+		tasks.Signal(g.announce)
 	}
 	if !g.active.Load() {
-		wake(g.announce)
+		tasks.Signal(g.announce)
 	}
 }
 

@@ -148,7 +148,7 @@ func (g *Guard) Enforce() {
 	if !g.mu.history.Enforcing {
 		g.cfg.Logger.Info("enabled the identity check: rolled-back and copied disks are refused from now on")
 		g.mu.history.Enforcing, g.mu.historyChanged = true, true
-		wake(g.store)
+		tasks.Signal(g.store)
 	}
 }
 
@@ -177,7 +177,7 @@ func (g *Guard) refuseLocked(by ids.NodeID, reason string) {
 	if !g.mu.refused {
 		g.mu.refused, g.mu.historyChanged = true, true
 		g.active.Store(false)
-		wake(g.store)
+		tasks.Signal(g.store)
 	}
 }
 
@@ -216,7 +216,7 @@ func (g *Guard) decideLocked(started time.Time) {
 		return
 	}
 	g.mu.mayActivate = true
-	wake(g.store)
+	tasks.Signal(g.store)
 }
 
 // blockingVotersLocked reports whether every quorum includes a voter that agrees, other than this node. A sole voter
@@ -333,11 +333,4 @@ func (g *Guard) name(id ids.NodeID) string {
 		return fmt.Sprintf("node %d", id)
 	}
 	return g.cfg.Cluster.Name(id)
-}
-
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

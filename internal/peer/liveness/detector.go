@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -132,10 +133,7 @@ func (p *Peer) Heard() { p.heard.Store(int64(p.detector.Now())) }
 // Exited declares the peer down without waiting for the timeout, because its process is known to be gone.
 func (p *Peer) Exited() {
 	p.expired.Store(p.heard.Load())
-	select {
-	case p.detector.wake <- struct{}{}:
-	default:
-	}
+	tasks.Signal(p.detector.wake)
 }
 
 // Alive reports whether the peer has sent a frame, and has not been declared down since.

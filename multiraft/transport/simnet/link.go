@@ -4,6 +4,7 @@ import (
 	"container/heap"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/internal/testing/replay"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -73,12 +74,7 @@ func (l *link) pushLocked(conn *connection, c calls.Class, size int, deliver fun
 	return at
 }
 
-func (l *link) signal() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
-}
+func (l *link) signal() { tasks.Signal(l.wake) }
 
 // run delivers frames at their arrival times until the node ends.
 func (l *link) run() {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/placement/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -77,12 +78,7 @@ type Reconciler struct {
 func New(cfg Config) *Reconciler { return &Reconciler{cfg: cfg, kick: make(chan struct{}, 1)} }
 
 // Kick requests an early pass, because a replica may be obsolete or stopped. It does not block.
-func (r *Reconciler) Kick() {
-	select {
-	case r.kick <- struct{}{}:
-	default:
-	}
-}
+func (r *Reconciler) Kick() { tasks.Signal(r.kick) }
 
 // Observe requests an early pass if a descriptor from any source suggests that the local replica is obsolete.
 func (r *Reconciler) Observe(d *ids.Descriptor) {

@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/flow/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
@@ -529,12 +530,7 @@ func (s *Session) lostLocked(hint ids.NodeID, now time.Duration) {
 }
 
 // signal wakes keepSession.
-func (s *Session) signal() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
+func (s *Session) signal() { tasks.Signal(s.wake) }
 
 // RetryMin and RetryMax bound the pause between two attempts to find the sequencer. A failover takes at least an
 // election timeout, and the attempts of a thousand nodes must not overload the placement replicas.

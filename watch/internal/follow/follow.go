@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -110,10 +111,7 @@ func (p *Pacer) Requested(s Stream, watchers int) {
 	}
 	f.watchers = watchers
 	f.until = now.Add(Period)
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
+	tasks.Signal(p.wake)
 }
 
 // Run runs rounds until ctx is done. It sleeps while no stream follows.

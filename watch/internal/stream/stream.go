@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
@@ -130,12 +131,7 @@ const spareMax = 32
 const controlsMax = 64
 
 // WakeUp makes the sender look for work. It does not block.
-func (st *Stream) WakeUp() {
-	select {
-	case st.wake <- struct{}{}:
-	default:
-	}
-}
+func (st *Stream) WakeUp() { tasks.Signal(st.wake) }
 
 // Push queues events of a watcher, which are whole revisions. It returns -1 if all were queued, else the last
 // revision that was. A watcher that is held has no space.
