@@ -71,18 +71,6 @@ func (c Collection) Run(ctx context.Context, e *Engine) (removed, lookups int64,
 	return g.removed, g.lookups, e.wrap(err)
 }
 
-// GC runs a Collection at full speed.
-func (e *Engine) GC(ctx context.Context, span ids.Span, from, to ids.Revision) (removed int64, err error) {
-	removed, _, err = e.GCSized(ctx, span, from, to)
-	return removed, err
-}
-
-// GCSized is GC, and also returns the size of the removed versions, as View.KeySizes counts it.
-func (e *Engine) GCSized(ctx context.Context, span ids.Span, from, to ids.Revision) (removed, bytes int64, err error) {
-	removed, _, err = Collection{Span: span, From: from, To: to, Freed: func(_ []byte, n int64) { bytes += n }}.Run(ctx, e)
-	return removed, bytes, err
-}
-
 // gc is one run of a Collection.
 type gc struct {
 	Collection

@@ -356,3 +356,15 @@ func TestLateTombstoneHidesStray(t *testing.T) {
 		t.Errorf("the deleted key has the versions %v", got)
 	}
 }
+
+// GC runs a Collection at full speed.
+func (e *Engine) GC(ctx context.Context, span ids.Span, from, to ids.Revision) (removed int64, err error) {
+	removed, _, err = e.GCSized(ctx, span, from, to)
+	return removed, err
+}
+
+// GCSized is GC, and also returns the size of the removed versions, as View.KeySizes counts it.
+func (e *Engine) GCSized(ctx context.Context, span ids.Span, from, to ids.Revision) (removed, bytes int64, err error) {
+	removed, _, err = Collection{Span: span, From: from, To: to, Freed: func(_ []byte, n int64) { bytes += n }}.Run(ctx, e)
+	return removed, bytes, err
+}

@@ -11,7 +11,7 @@ import (
 
 // Metrics has the numbers of an engine that other packages and operators use.
 type Metrics struct {
-	DiskBytes, LiveBytes      int64 // used on the disk; size of tables with replicated data
+	DiskBytes                 int64 // used on the disk
 	MemTableBytes, WALBytes   uint64
 	CacheBytes                int64
 	CacheHits, CacheMisses    int64

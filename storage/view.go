@@ -168,16 +168,6 @@ func (v *View) Get(key []byte, at ids.Revision, opt ScanOptions) (ver Version, f
 	return ver, true, nil
 }
 
-// Has reports whether a key has a version, or a tombstone, at exactly this revision. It loads no value.
-func (v *View) Has(key []byte, rev ids.Revision) (bool, error) {
-	c, err := v.points()
-	if err != nil {
-		return false, err
-	}
-	v.key = appendVersionKey(v.key[:0], key, rev)
-	return c.it.SeekPrefixGE(v.key) && bytes.Equal(c.it.Key(), v.key), v.e.wrap(c.it.Error())
-}
-
 // Latest returns the newest version of a key without its value. It may be a tombstone. found is false only if
 // the key has no version at all: it never existed, or GC has removed its tombstone.
 func (v *View) Latest(key []byte) (ver Version, found bool, err error) {
