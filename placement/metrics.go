@@ -32,14 +32,6 @@ var (
 		"Size of the transaction batches that the placement leader is deciding or still stores, or 0 on other nodes.", nil, nil)
 )
 
-func newServiceMetrics(r prometheus.Registerer, s *Service) *serviceMetrics {
-	m := &serviceMetrics{s}
-	if r != nil {
-		r.MustRegister(m)
-	}
-	return m
-}
-
 // Describe implements prometheus.Collector.
 func (m *serviceMetrics) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{

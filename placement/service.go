@@ -48,7 +48,6 @@ type expiries struct {
 type Service struct {
 	cfg     Config
 	log     *zap.Logger
-	metrics *serviceMetrics
 	seq     exchangeServer
 	calls   callQueue
 	present atomic.Bool // mu.voters is not empty; written under mu
@@ -164,7 +163,9 @@ func New(cfg Config) (*Service, error) {
 		return nil, err
 	}
 	s.seq.init(&cfg, s.mu.catalog.Sequencer(), s.freshLocked())
-	s.metrics = newServiceMetrics(cfg.Registerer, s)
+	if cfg.Registerer != nil {
+		cfg.Registerer.MustRegister(&serviceMetrics{s})
+	}
 	cfg.Transport.Handle(transport.MethodExchange, s.seq.handle)
 	s.calls.serve = s.handleCall
 	cfg.Transport.Handle(transport.MethodPlacement, s.calls.handle)

@@ -40,7 +40,6 @@ func message[T any, M interface {
 
 // jsonCall is a JSON request on its way through the gateway.
 type jsonCall struct {
-	mux     *gw.ServeMux
 	w       http.ResponseWriter
 	r       *http.Request
 	in, out gw.Marshaler
@@ -54,7 +53,7 @@ func handleJSON(
 	return mux.HandlePath(http.MethodPost, path, func(w http.ResponseWriter, r *http.Request, _ map[string]string) {
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
-		c := &jsonCall{mux: mux, w: w, r: r}
+		c := &jsonCall{w: w, r: r}
 		c.in, c.out = gw.MarshalerForRequest(mux, r)
 		var err error
 		if c.ctx, err = gw.AnnotateContext(ctx, mux, r, method, gw.WithHTTPPathPattern(path)); err != nil {

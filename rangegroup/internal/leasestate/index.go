@@ -48,9 +48,6 @@ func (x *Index) find(n Name) *keySet {
 	return nil
 }
 
-// Empty reports whether no key is attached.
-func (x *Index) Empty() bool { return len(x.leases) == 0 }
-
 // Attach adds a key to a lease. The caller detaches it from its previous lease first.
 func (x *Index) Attach(n Name, key []byte) {
 	s := x.find(n)

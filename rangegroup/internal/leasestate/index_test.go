@@ -54,7 +54,7 @@ func TestIndexModel(t *testing.T) {
 		for k, n := range applied {
 			x.Detach(n.ID, []byte(k))
 		}
-		if !x.Empty() {
+		if len(x.leases) > 0 {
 			t.Fatalf("seed %d: leases without keys are left: %v", seed, x.leases)
 		}
 	}
