@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -129,12 +130,8 @@ func (opt *Options) setDefaults() {
 	if opt.Progress == nil {
 		opt.Progress = func(Progress) {}
 	}
-	if opt.RunBytes == 0 {
-		opt.RunBytes = runBytesDefault
-	}
-	if opt.RangeBytes == 0 {
-		opt.RangeBytes = rangeBytesDefault
-	}
+	opt.RunBytes = cmp.Or(opt.RunBytes, runBytesDefault)
+	opt.RangeBytes = cmp.Or(opt.RangeBytes, rangeBytesDefault)
 }
 
 // lockName is a file in the scratch directory, which only one restore at a time may use.

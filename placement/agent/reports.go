@@ -254,10 +254,5 @@ func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status,
 
 // changing reports whether the replicas of a range are being changed.
 func changing(d *ids.Descriptor) bool {
-	for _, r := range d.Replicas {
-		if r.Learner || r.Leaving {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(d.Replicas, func(r ids.ReplicaDesc) bool { return r.Learner || r.Leaving })
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"reflect"
 	"slices"
@@ -174,12 +175,7 @@ func (g *Gossip) Member(n ids.NodeID) (m Member, ok bool) {
 func (g *Gossip) Members() []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	out := make([]Member, 0, len(g.members))
-	for _, m := range g.members {
-		out = append(out, m)
-	}
-	slices.SortFunc(out, func(a, b Member) int { return cmp.Compare(a.Node, b.Node) })
-	return out
+	return slices.SortedFunc(maps.Values(g.members), func(a, b Member) int { return cmp.Compare(a.Node, b.Node) })
 }
 
 func (g *Gossip) count(alive bool) (n float64) {

@@ -215,13 +215,9 @@ func (d *dealer) deal(n int) []ids.NodeID {
 		}
 		card := stack[d.next[i]]
 		d.next[i] = (d.next[i] + 1) % len(stack)
-		if !contains(hand, card) {
+		if !slices.Contains(hand, card) {
 			hand = append(hand, card)
 		}
 	}
 	return hand
-}
-
-func contains(hand []ids.NodeID, n ids.NodeID) bool {
-	return slices.Contains(hand, n)
 }

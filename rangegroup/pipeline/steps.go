@@ -89,7 +89,7 @@ func (pl *Pipeline) holders() (holders []exchange.Holder) {
 
 // lapse aborts the open attempts that depend on volatile locks, after the sequencer has rejected those of a batch.
 func (pl *Pipeline) lapse(b *batch) {
-	if !contains(pl.batches, b) {
+	if !slices.Contains(pl.batches, b) {
 		return // it was undone already
 	}
 	for _, s := range pl.openSteps() {

@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"hash/fnv"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -157,12 +158,7 @@ func Targets(settings map[string][]byte) []*Target {
 			t.read(prefix, value)
 		}
 	}
-	out := make([]*Target, 0, len(all))
-	for _, t := range all {
-		out = append(out, t)
-	}
-	slices.SortFunc(out, func(a, b *Target) int { return cmp.Compare(a.Location, b.Location) })
-	return out
+	return slices.SortedFunc(maps.Values(all), func(a, b *Target) int { return cmp.Compare(a.Location, b.Location) })
 }
 
 func (t *Target) read(prefix string, value []byte) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -410,14 +411,7 @@ func (d *Node) pingLocked(c *connection) {
 }
 
 // sortedKeys makes the order of events independent of the order of maps.
-func sortedKeys[V any](m map[ids.NodeID]V) []ids.NodeID {
-	keys := make([]ids.NodeID, 0, len(m))
-	for k := range m {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	return keys
-}
+func sortedKeys[V any](m map[ids.NodeID]V) []ids.NodeID { return slices.Sorted(maps.Keys(m)) }
 
 // Pace implements transport.Transport.
 func (d *Node) Pace() *pace.Meter { return nil }
