@@ -25,18 +25,11 @@ func (s Scope) whole() bool { return s.Prefix == "" }
 
 // Span returns the keys in the scope.
 func (s Scope) Span() ids.Span {
-	if s.whole() {
-		return ids.UserSpace
+	span := ids.PrefixSpan(ids.UserKey([]byte(s.Prefix)))
+	if s.Namespace && !s.whole() {
+		span.Start = ids.Next(span.Start) // the prefix itself would become the empty key, which etcd does not allow
 	}
-	start, end := ids.UserKey([]byte(s.Prefix)), ids.UserKey([]byte(s.Prefix))
-	for end[len(end)-1] == 0xff { // at the latest, this stops at the keyspace byte
-		end = end[:len(end)-1]
-	}
-	end[len(end)-1]++
-	if s.Namespace {
-		start = ids.Next(start) // the prefix itself would become the empty key, which etcd does not allow
-	}
-	return ids.Span{Start: start, End: end}
+	return span
 }
 
 // overlapping counts the namespaces that share keys with the scope. A mistyped namespace, such as one without its last

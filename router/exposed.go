@@ -179,12 +179,7 @@ func withShortBounds(s ids.Span) ids.Span {
 		s.Start = bytes.Clone(s.Start[:exposedKeyBytesMax])
 	}
 	if len(s.End) > exposedKeyBytesMax {
-		last := exposedKeyBytesMax - 1
-		for s.End[last] == 0xff { // the space byte ends this loop
-			last--
-		}
-		s.End = bytes.Clone(s.End[:last+1])
-		s.End[last]++
+		s.End = ids.PrefixSpan(s.End[:exposedKeyBytesMax]).End
 	}
 	return s
 }

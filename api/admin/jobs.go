@@ -8,7 +8,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -33,12 +32,7 @@ func newJob(now time.Time, kind string, span ids.Span) *pontoonpb.JobRecord {
 	return &pontoonpb.JobRecord{Kind: kind, Start: span.Start, End: span.End, CreatedUnix: now.Unix()}
 }
 
-func prefixSpan(prefix []byte) ids.Span {
-	if end := keynames.EndOf(prefix); len(end) > 0 {
-		return ids.UserSpan(prefix, end)
-	}
-	return ids.Span{Start: ids.UserKey(prefix), End: ids.UserSpace.End}
-}
+func prefixSpan(prefix []byte) ids.Span { return ids.PrefixSpan(ids.UserKey(prefix)) }
 
 // checkJob asks placement whether a job can be carried out.
 func (s *Service) checkJob(ctx context.Context, j *pontoonpb.JobRecord) (*pontoonpb.PlanReply, error) {

@@ -186,15 +186,7 @@ const piecesMax = 10_000
 // divide cuts a directory at the bounds of ranges, and gives each piece to a node that has it: to this one, if possible.
 // It reports whether it has found a node for all keys.
 func (s *Service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces, directory *pontoonpb.KeyChild) bool {
-	prefix, complete := directory.Key, true
-	end := keynames.EndOf(prefix)
-	if len(end) == 0 {
-		end = []byte{0}
-	}
-	span := ids.UserSpan(prefix, end)
-	if len(prefix) == 0 {
-		span = ids.UserSpace
-	}
+	span, complete := prefixSpan(directory.Key), true
 	for n := 0; n < piecesMax && !span.Empty(); n++ {
 		d, err := s.deps.Client.RangeOf(ctx, span.Start)
 		if err != nil {

@@ -26,7 +26,7 @@ const (
 	tenantsNamedMax = 20
 )
 
-func spanOf(prefix []byte) ids.Span { return ids.UserSpan(prefix, tenancy.End(prefix)) }
+func spanOf(prefix []byte) ids.Span { return ids.PrefixSpan(ids.UserKey(prefix)) }
 
 // nameRanges adds the ranges of a span that do not respond to the error of a request that has timed out.
 func (s *Service) nameRanges(ctx context.Context, span ids.Span, err error) error {

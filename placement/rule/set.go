@@ -31,9 +31,8 @@ func NewSet(rules ...*Rule) *Set {
 	for _, prefix := range slices.Sorted(maps.Keys(byPrefix)) {
 		s.rules = append(s.rules, byPrefix[prefix])
 		if prefix != "" {
-			start, end := ids.UserKey([]byte(prefix)), ids.UserKey([]byte(prefix))
-			end[len(end)-1]++ // UTF-8 has no byte 0xff
-			s.bounds = append(s.bounds, start, end)
+			span := ids.PrefixSpan(ids.UserKey([]byte(prefix)))
+			s.bounds = append(s.bounds, span.Start, span.End)
 		}
 	}
 	slices.SortFunc(s.bounds, bytes.Compare)

@@ -14,11 +14,7 @@ func userKey(prefix string, n uint64) []byte {
 }
 
 // prefixSpan returns the keys with a prefix.
-func prefixSpan(prefix string) ids.Span {
-	end := ids.UserKey([]byte(prefix))
-	end[len(end)-1]++ // UTF-8 has no byte 0xff
-	return ids.Span{Start: ids.UserKey([]byte(prefix)), End: end}
-}
+func prefixSpan(prefix string) ids.Span { return ids.PrefixSpan(ids.UserKey([]byte(prefix))) }
 
 // shareBits is the precision of a position within a span.
 const shareBits = 32

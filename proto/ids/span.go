@@ -50,6 +50,17 @@ func UserSpan(key, rangeEnd []byte) Span {
 	return Span{Start: start, End: UserKey(rangeEnd)}
 }
 
+// PrefixSpan returns the span of the keys that begin with an addressed key. Its start aliases prefix.
+func PrefixSpan(prefix []byte) Span {
+	n := len(prefix)
+	for prefix[n-1] == 0xff { // at the latest, this stops at the space byte
+		n--
+	}
+	end := bytes.Clone(prefix[:n])
+	end[n-1]++
+	return Span{Start: prefix, End: end}
+}
+
 // Next returns the least key above key.
 func Next(key []byte) []byte {
 	n := make([]byte, len(key)+1)

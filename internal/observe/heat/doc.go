@@ -15,6 +15,7 @@ package heat
 import (
 	"math/bits"
 
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -69,14 +70,7 @@ func endOf(s ids.Span) string {
 }
 
 // afterPrefix returns the least key above all that begin with prefix, or "" if there is none.
-func afterPrefix(prefix string) string {
-	for n := len(prefix); n > 0; n-- {
-		if last := prefix[n-1]; last < 0xff {
-			return prefix[:n-1] + string([]byte{last + 1})
-		}
-	}
-	return ""
-}
+func afterPrefix(prefix string) string { return string(keynames.EndOf([]byte(prefix))) }
 
 // divide divides n among shares in proportion to their weights, and adds nothing and loses nothing. set gets
 // the part of each. It returns false if all weights are 0.

@@ -1,6 +1,10 @@
 package gate
 
-import "bytes"
+import (
+	"bytes"
+
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
+)
 
 // Span is a half-open interval of etcd keys. An empty End means that it has no upper bound.
 type Span struct {
@@ -9,16 +13,7 @@ type Span struct {
 }
 
 // Prefix returns the keys that begin with a prefix.
-func Prefix(prefix string) Span {
-	end := []byte(prefix)
-	for len(end) > 0 && end[len(end)-1] == 0xff {
-		end = end[:len(end)-1]
-	}
-	if len(end) > 0 {
-		end[len(end)-1]++
-	}
-	return Span{[]byte(prefix), end}
-}
+func Prefix(prefix string) Span { return Span{[]byte(prefix), keynames.EndOf([]byte(prefix))} }
 
 // EndsAfter reports whether a key is below the span's end.
 func (s Span) EndsAfter(key []byte) bool { return len(s.End) == 0 || bytes.Compare(key, s.End) < 0 }

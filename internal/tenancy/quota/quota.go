@@ -155,14 +155,4 @@ func Count(settings map[string][]byte) (n int) {
 func (q *Quota) Measured() bool { return q.User == "" }
 
 // Span returns the addressed keys that begin with the quota's prefix.
-func (q *Quota) Span() ids.Span {
-	prefix, end := q.Prefix, []byte(q.Prefix)
-	for len(end) > 0 && end[len(end)-1] == 0xff {
-		end = end[:len(end)-1]
-	}
-	if len(end) == 0 {
-		return ids.Span{Start: ids.UserKey([]byte(prefix)), End: ids.UserSpace.End}
-	}
-	end[len(end)-1]++
-	return ids.UserSpan([]byte(prefix), end)
-}
+func (q *Quota) Span() ids.Span { return ids.PrefixSpan(ids.UserKey([]byte(q.Prefix))) }

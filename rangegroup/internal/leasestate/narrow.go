@@ -163,18 +163,7 @@ func (c *recordChange) writeSpans(ws *storage.WriteSet) {
 func shorten(s ids.Span) ids.Span {
 	limit := boundBytes.Get()
 	if len(s.End) > limit {
-		s.End = prefixSpan(s.End[:limit]).End
+		s.End = ids.PrefixSpan(s.End[:limit]).End
 	}
 	return ids.Span{Start: bytes.Clone(s.Start[:min(len(s.Start), limit)]), End: bytes.Clone(s.End)}
-}
-
-// prefixSpan returns the span of the keys that start with an addressed user key.
-func prefixSpan(prefix []byte) ids.Span {
-	n := len(prefix)
-	for prefix[n-1] == 0xff {
-		n--
-	}
-	end := bytes.Clone(prefix[:n])
-	end[n-1]++
-	return ids.Span{Start: prefix, End: end}
 }

@@ -16,7 +16,7 @@ func TestNarrowManySpans(t *testing.T) {
 	table, rec := NewRecords((&world{}).deps(), 2, 1), &leaseRecord{id: 7, incarnation: 1}
 	table.records.Set(rec.id, rec)
 	for i := range 300 {
-		rec.spans = append(rec.spans, prefixSpan(ids.UserKey(fmt.Appendf(nil, "%03d/", i))))
+		rec.spans = append(rec.spans, ids.PrefixSpan(ids.UserKey(fmt.Appendf(nil, "%03d/", i))))
 	}
 	before := slices.Clone(rec.spans)
 	list := table.Review(&pontoonpb.LeaseSpansRequest{Span: wire.SpanToProto(ids.LeaseSpan)})
