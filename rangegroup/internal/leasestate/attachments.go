@@ -186,7 +186,7 @@ func (t *Attachments) SetIncarnations(writes []eval.Write, named []int64) (missi
 			w.Incarnation = g.incarnation
 			continue
 		}
-		keys = Hull(keys, key)
+		keys = ids.Hull(keys, key)
 		missing = append(missing, w.Version.Lease)
 	}
 	for _, id := range named {
@@ -198,20 +198,6 @@ func (t *Attachments) SetIncarnations(writes []eval.Write, named []int64) (missi
 	}
 	slices.Sort(missing)
 	return slices.Compact(missing), keys
-}
-
-// Hull returns the smallest span that contains both. a may be the zero span, which is empty.
-func Hull(a, b ids.Span) ids.Span {
-	if a.Start == nil {
-		return b
-	}
-	if bytes.Compare(b.Start, a.Start) < 0 {
-		a.Start = b.Start
-	}
-	if bytes.Compare(b.End, a.End) > 0 {
-		a.End = b.End
-	}
-	return a
 }
 
 // SetTxnIncarnations is SetIncarnations for the writes of a cross-range transaction. Only newly attached keys need it.

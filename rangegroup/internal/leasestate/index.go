@@ -168,7 +168,7 @@ func (k Keys) all(yield func(string) bool) {
 func (k Keys) bounds() (bounds ids.Span) {
 	add := func(key string) (more bool) {
 		if k.within(key) {
-			bounds = Hull(bounds, ids.Span{Start: []byte(key), End: ids.Next([]byte(key))})
+			bounds = ids.Hull(bounds, ids.Span{Start: []byte(key), End: ids.Next([]byte(key))})
 		}
 		return key == string(k.span.End)
 	}

@@ -547,7 +547,7 @@ func mergeSpans(spans []ids.Span) (out []ids.Span) {
 	slices.SortFunc(spans, func(a, b ids.Span) int { return bytes.Compare(a.Start, b.Start) })
 	for _, s := range spans {
 		if n := len(out); n > 0 && bytes.Compare(s.Start, out[n-1].End) <= 0 {
-			out[n-1] = Hull(out[n-1], s)
+			out[n-1] = ids.Hull(out[n-1], s)
 			continue
 		}
 		out = append(out, s)

@@ -128,7 +128,7 @@ func withSiblings(keys ids.Span, earlier []*Registration) ids.Span {
 	if longest <= len(ids.UserSpace.Start) {
 		return keys
 	}
-	return Hull(keys, ids.PrefixSpan(keys.Start[:longest]))
+	return ids.Hull(keys, ids.PrefixSpan(keys.Start[:longest]))
 }
 
 // send calls Register. The lease service limits the calls, separately for each lease range.

@@ -92,7 +92,7 @@ func (p *Participant) evaluateLeasePart(
 	}
 	var all ids.Span
 	for _, s := range exclusiveSpans(op.Locks) {
-		all = leasestate.Hull(all, s)
+		all = ids.Hull(all, s)
 	}
 	var missing []int64
 	var spans []ids.Span
