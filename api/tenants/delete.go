@@ -109,7 +109,7 @@ func Unfinished(c *auth.Copy, root bool) *pontoonpb.Problem {
 	}
 	text := "the deletion of " + humanize.GroupedCount(len(names), "tenant") + " has not finished"
 	if root {
-		text += ": " + firstOf(names, tenantsNamedMax)
+		text += ": " + humanize.FirstOf(names, tenantsNamedMax)
 	}
 	return problem.TenantDeleting.New(text)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/flow/breaker"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
@@ -55,14 +56,7 @@ func (s *Service) nameRanges(ctx context.Context, span ids.Span, err error) erro
 		what = "leases"
 	}
 	return status.Errorf(codes.Unavailable, "pontoon: failed to reach the %s in %s: see `pontoon cluster status`, "+
-		"and run the command again once quorum is restored", what, firstOf(names, rangesNamedMax))
-}
-
-func firstOf(names []string, limit int) string {
-	if len(names) > limit {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
-	}
-	return strings.Join(names, ", ")
+		"and run the command again once quorum is restored", what, humanize.FirstOf(names, rangesNamedMax))
 }
 
 // outage has the ranges that have no quorum or no leader.
@@ -137,7 +131,7 @@ func (s *Service) NameUnavailable(ctx context.Context, c *auth.Copy, problems []
 			}
 		}
 		if len(names) > 0 {
-			p.Text += "; unavailable tenants: " + firstOf(names, tenantsNamedMax)
+			p.Text += "; unavailable tenants: " + humanize.FirstOf(names, tenantsNamedMax)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -93,22 +94,16 @@ func (m *Margin) String() string {
 		}
 	}
 	if len(may) > 0 {
-		fmt.Fprintf(&b, "; tolerates the loss of: %s", listed(may))
+		fmt.Fprintf(&b, "; tolerates the loss of: %s", humanize.FirstOf(may, domainsListed))
 	}
 	if len(mayNot) > 0 {
-		fmt.Fprintf(&b, "; does not tolerate the loss of: %s", listed(mayNot))
+		fmt.Fprintf(&b, "; does not tolerate the loss of: %s", humanize.FirstOf(mayNot, domainsListed))
 	}
 	return b.String()
 }
 
-// listed joins the first few of a list.
-func listed(all []string) string {
-	const most = 8
-	if len(all) <= most {
-		return strings.Join(all, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(all[:most], ", "), len(all)-most)
-}
+// domainsListed limits the failure domains that a description names.
+const domainsListed = 8
 
 // toleranceCount counts, for each domain, the ranges that need it.
 type toleranceCount struct {
