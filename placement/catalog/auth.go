@@ -5,7 +5,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -68,14 +67,4 @@ func lacksStart(c *pontoonpb.AuthCommand) bool {
 	return c.GetMethod() == "NamespaceSet" && c.GetStart() == nil && proto.Unmarshal(c.GetRequest(), &r) == nil && !r.Preview
 }
 
-func authRecord(m auth.Record) Record {
-	key := append([]byte{ids.SpaceSystem, kindAuth}, m.Key...)
-	if m.Value == nil {
-		return Record{Key: key}
-	}
-	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m.Value)
-	if err != nil {
-		panic("catalog: failed to encode an auth record") // invalid input would have failed to decode
-	}
-	return Record{key, value}
-}
+func authRecord(m auth.Record) Record { return record(kindAuth, m.Key, m.Value) }

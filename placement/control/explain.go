@@ -109,7 +109,7 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	plan = s.reports.ended.withHeld(plan)
 	s.reports.mu.Unlock()
 	for _, st := range plan.Steps {
-		out.Steps = append(out.Steps, stepToProto(st))
+		out.Steps = append(out.Steps, overview.StepToProto(st))
 	}
 	for _, r := range plan.Refusals {
 		out.Refusals = append(out.Refusals, &pontoonpb.PlanStep{
@@ -192,13 +192,6 @@ func stuck(then *balancer.Cluster, nodes []ids.NodeID) (out []*pontoonpb.PlanSte
 	return out
 }
 
-func stepToProto(s balancer.Step) *pontoonpb.PlanStep {
-	return &pontoonpb.PlanStep{
-		Kind: s.Kind.String(), RangeId: uint64(s.Range), Node: uint64(s.Node), Remove: uint64(s.Remove), Key: s.Key,
-		Other: uint64(s.Other), Scheduler: s.Scheduler, Reason: s.Reason,
-	}
-}
-
 // withNodeNames returns a text with the names of nodes instead of their IDs.
 func (s *Service) withNodeNames(text string) string {
 	k := s.replica.Catalog()
@@ -261,7 +254,7 @@ func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 	}
 	for id, d := range s.reports.doing {
 		if id == d.step.Range {
-			p := stepToProto(d.step)
+			p := overview.StepToProto(d.step)
 			p.SinceMs = (now - d.at).Round(time.Millisecond).Milliseconds()
 			out.UnderWay = append(out.UnderWay, p)
 		}

@@ -237,15 +237,18 @@ func (s *State) underWay() (out []*pontoonpb.PlanStep) {
 	return out[:min(len(out), underWayMax)]
 }
 
-// stepToProto returns the wire form of a step, with a description.
-func (s *State) stepToProto(d *Doing) *pontoonpb.PlanStep {
-	step := &d.Step
-	p := &pontoonpb.PlanStep{
-		Kind: step.Kind.String(), RangeId: uint64(step.Range), Node: uint64(step.Node),
-		Remove: uint64(step.Remove), Key: step.Key,
-		Other: uint64(step.Other), Scheduler: step.Scheduler, Reason: step.Reason,
-		SinceMs: d.For.Milliseconds(),
+// StepToProto returns the wire form of a step.
+func StepToProto(s balancer.Step) *pontoonpb.PlanStep {
+	return &pontoonpb.PlanStep{
+		Kind: s.Kind.String(), RangeId: uint64(s.Range), Node: uint64(s.Node), Remove: uint64(s.Remove), Key: s.Key,
+		Other: uint64(s.Other), Scheduler: s.Scheduler, Reason: s.Reason,
 	}
+}
+
+// stepToProto is StepToProto for a step in flight, with a description.
+func (s *State) stepToProto(d *Doing) *pontoonpb.PlanStep {
+	p := StepToProto(d.Step)
+	p.SinceMs = d.For.Milliseconds()
 	p.Text = s.StepText(p)
 	return p
 }
