@@ -229,14 +229,10 @@ func CorruptAlarms(settings map[string][]byte) (alarms []*pb.AlarmMember) {
 
 // alarm writes the alarm of a range into the cluster's catalog, which every node reads.
 func (s *Service) alarm(ctx context.Context, id ids.RangeID, odd []*pontoonpb.ReplicaHash) error {
-	value := "0"
-	for i, r := range odd {
-		if i == 0 {
-			value = ""
-		} else {
-			value += ","
-		}
-		value += strconv.FormatUint(r.Node, 16)
+	var nodes []string
+	for _, r := range odd {
+		nodes = append(nodes, ids.NodeID(r.Node).String())
 	}
+	value := cmp.Or(strings.Join(nodes, ","), "0")
 	return s.deps.Placement.PutSetting(ctx, CorruptSetting(id), []byte(value))
 }

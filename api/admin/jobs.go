@@ -89,9 +89,6 @@ const releaseWithin = 2 * time.Second
 // the earlier ones of the range's leader. It also tells placement of the transfer, for the plan's history. It returns the transfer's error.
 func (s *Service) settlePins(ctx context.Context, resp *pontoonpb.RangeChangeResponse, pin *pontoonpb.JobRecord, failed error) error {
 	p := s.deps.Placement
-	if p == nil {
-		return failed
-	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseWithin) // the transfer may have timed out
 	defer cancel()
 	if failed != nil {

@@ -91,15 +91,13 @@ func (s *Service) ranges(ctx context.Context, r *pontoonpb.RangesRequest) (*pont
 	within, cancel := s.leaderContext(ctx)
 	defer cancel()
 	resp, err := s.deps.Placement.Ranges(within, r)
-	if err == nil || ctx.Err() == nil && !final(err) {
-		if err != nil {
-			resp, err = s.deps.Placement.RangesAlone(r)
-		}
-		if err == nil {
-			return resp, nil
-		}
+	if err != nil && ctx.Err() == nil && !final(err) {
+		resp, err = s.deps.Placement.RangesAlone(r)
 	}
-	return nil, adminError(ctx, err)
+	if err != nil {
+		return nil, adminError(ctx, err)
+	}
+	return resp, nil
 }
 
 // final reports whether the placement leader has rejected the request as invalid.

@@ -75,7 +75,7 @@ func (s *Service) RangeShow(
 		if r.RangeId == 0 {
 			return nil, status.Errorf(codes.NotFound, "pontoon: no range has the key %s", ids.KeyString(key))
 		}
-		return nil, status.Errorf(codes.NotFound, "pontoon: there is no range %d", r.RangeId)
+		return nil, errNoRange(r.RangeId)
 	}
 	infos, errs := s.describe(ctx, ds[i:i+1], r.CountKeys)
 	return &pontoonpb.RangeShowResponse{Range: infos[0], Errors: errs}, nil
@@ -276,31 +276,22 @@ func (s *Service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 		return s.local.hash(ctx, req.Hash)
 	case req.Memory:
 		resp.Memory = s.nodeMemory()
-		return resp
 	case req.Sizes != nil:
 		resp.Sizes = s.local.sizes(req.Sizes)
-		return resp
 	case req.RevisionAt != nil:
 		resp.RevisionAt = s.nodeRevisionAt(req.RevisionAt)
-		return resp
 	case req.Heat != nil:
 		resp.Heat = s.nodeHeat(ctx, req.Heat)
-		return resp
 	case req.Audit != nil:
 		resp.Audit = s.nodeAudit(ctx, req.Audit)
-		return resp
 	case req.Slow != nil:
 		resp.Slow = s.nodeSlow(req.Slow)
-		return resp
 	case req.Users != nil:
 		resp.Users = nodeUsage(&s.deps)
-		return resp
 	case req.Watchers != nil:
 		resp.Watchers = s.nodeWatchers(req.Watchers)
-		return resp
 	case req.Transactions != nil:
 		resp.Transactions = s.nodeTransactions(ctx, req.Transactions)
-		return resp
 	case req.ProposeSplit:
 		return s.nodeSplitProposal(ctx, req.Ranges)
 	case req.OldestRead:
@@ -311,7 +302,14 @@ func (s *Service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 		return s.local.collect(ctx, ids.Revision(req.Collect))
 	case req.Log != nil || req.Debug != nil:
 		return s.nodeProcess(ctx, req)
+	default:
+		s.addReplicas(req, resp)
 	}
+	return resp
+}
+
+// addReplicas adds the status of the replicas that a request names, or of all if it names none.
+func (s *Service) addReplicas(req *pontoonpb.NodeStatusRequest, resp *pontoonpb.NodeStatusResponse) {
 	resp.HasRoom = !slices.Contains(s.deps.FullNodes(), s.deps.Node)
 	var all []rangegroup.Status
 	if len(req.Ranges) == 0 {
@@ -328,7 +326,6 @@ func (s *Service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 	for _, st := range all {
 		resp.Replicas = append(resp.Replicas, s.local.status(st, req.CountKeys))
 	}
-	return resp
 }
 
 // placementStatus returns the status of this node's replica of the placement group, or nothing if the node
