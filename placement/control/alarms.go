@@ -70,10 +70,6 @@ func (f *findings) collect(ch chan<- prometheus.Metric) {
 	gauge(descMayFail, f.counts.MayFail)
 	ch <- prometheus.MustNewConstMetric(descFatalPairs, prometheus.GaugeValue, f.fatal)
 	for _, name := range balancer.SchedulerNames() {
-		paused := 0
-		if f.paused[name] {
-			paused = 1
-		}
-		gauge(descPaused, paused, name)
+		gauge(descPaused, b2i(f.paused[name]), name)
 	}
 }

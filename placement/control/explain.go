@@ -205,13 +205,9 @@ func (s *Service) withNodeNames(text string) string {
 func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 	now := s.cfg.Clock.Now()
 	k := s.replica.Catalog()
-	jobs, records := k.Jobs(), k.Nodes()
+	records := k.Nodes()
 	out.Unfinished = k.Unfinished()
-	for _, j := range jobs {
-		if _, _, over := jobStep(c, j, s.cfg.Wall.Agreed()); over == "" { // a job that has ended is removed by the next plan
-			out.Jobs = append(out.Jobs, catalog.JobToProto(j))
-		}
-	}
+	out.Jobs = s.runningJobs(c, k)
 	if len(out.Unfinished) > 0 {
 		out.UnfinishedWhy = s.withNodeNames(s.whyUnfinished())
 	}

@@ -69,6 +69,16 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 	return steps
 }
 
+// runningJobs returns the jobs to show. One that has ended stays in the catalog until the next plan removes it.
+func (s *Service) runningJobs(c *balancer.Cluster, k *catalog.Catalog) (running []*pontoonpb.JobRecord) {
+	for _, j := range k.Jobs() {
+		if _, _, over := jobStep(c, j, s.cfg.Wall.Agreed()); over == "" {
+			running = append(running, catalog.JobToProto(j))
+		}
+	}
+	return running
+}
+
 // losesVoter reports whether a range has a voter that a repair or a decommission is going to replace.
 func losesVoter(c *balancer.Cluster, r *balancer.Range) bool {
 	return slices.ContainsFunc(r.Desc.Replicas, func(d ids.ReplicaDesc) bool { return !d.Learner && !c.Lasting(d.Node) })

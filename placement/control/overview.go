@@ -198,7 +198,7 @@ func (s *Service) knownAs(current bool) *overview.State {
 	c := *last
 	c.Now, c.Nodes = now, nil
 	out := &overview.State{Cluster: &c}
-	nodes, jobs := k.Nodes(), k.Jobs()
+	nodes := k.Nodes()
 	out.Settings, c.Settings = k.Settings(), s.settings(k)
 	out.Floor = k.Floor()
 	out.Retention = s.cfg.Retention
@@ -220,11 +220,7 @@ func (s *Service) knownAs(current bool) *overview.State {
 			return nil
 		})
 	}
-	for _, j := range jobs {
-		if _, _, over := jobStep(&c, j, s.cfg.Wall.Agreed()); over == "" { // a job that has ended is removed by the next plan
-			out.Jobs = append(out.Jobs, catalog.JobToProto(j))
-		}
-	}
+	out.Jobs = s.runningJobs(&c, k)
 	return out
 }
 
