@@ -52,20 +52,14 @@ func OneArg(what string) cobra.PositionalArgs {
 	}
 }
 
-// AliasFlag lets alias stand for the flag that names a command's output file. Other commands take a format under that
-// alias, so its value names the file only if it has a dot or a slash. If alias is already a flag, that gets the other
-// values. Neither flag takes "-" for a file name.
+// AliasFlag lets alias, the flag for the output format, also stand for the flag that names a command's output file. Its
+// value names the file only if it has a dot or a slash. Neither flag takes "-" for a file name.
 func AliasFlag(cmd *cobra.Command, alias, name string) {
 	fs := cmd.Flags()
 	file := fs.Lookup(name)
 	file.Value = filePath{file.Value}
-	hasFormats := fs.Lookup(alias) != nil
-	if !hasFormats {
-		fs.String(alias, "", "alias for --"+name)
-		fs.Lookup(alias).Hidden = true
-	}
 	f := fs.Lookup(alias)
-	f.Value = formatOrPath{Value: f.Value, flags: fs, fileFlag: name, hasFormats: hasFormats}
+	f.Value = formatOrPath{Value: f.Value, flags: fs, fileFlag: name}
 }
 
 type filePath struct{ pflag.Value }
@@ -79,16 +73,15 @@ func (v filePath) Set(path string) error {
 
 type formatOrPath struct {
 	pflag.Value
-	flags      *pflag.FlagSet
-	fileFlag   string
-	hasFormats bool
+	flags    *pflag.FlagSet
+	fileFlag string
 }
 
 func (v formatOrPath) Set(value string) error {
 	switch {
 	case value == "" || strings.ContainsAny(value, "./"):
 		return v.flags.Set(v.fileFlag, value)
-	case v.hasFormats && slices.Contains(Formats, value):
+	case slices.Contains(Formats, value):
 		return v.Value.Set(value)
 	}
 	return fmt.Errorf("not a format that this flag accepts: to name a file, use --%s", v.fileFlag)

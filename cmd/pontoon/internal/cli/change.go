@@ -42,20 +42,14 @@ const (
 	NoRole
 )
 
-// Register adds the flags to a command. waits is set if the change may take a while.
-func (o *ChangeOptions) Register(cmd *cobra.Command, waits bool) {
-	o.ConnOptions.Register(cmd.Flags())
-	o.registerChange(cmd, waits)
-}
-
-// RegisterWithOutput is Register for a change that is made at once, and whose result is printed by view.
+// RegisterWithOutput adds the flags of a change that is made at once, and whose result is printed by view.
 func (o *ChangeOptions) RegisterWithOutput(cmd *cobra.Command, view *ViewOptions) {
 	o.RegisterConnection(cmd.Flags())
 	o.registerChange(cmd, false)
 	view.RegisterOutput(cmd)
 }
 
-// RegisterWithResult is Register for a command that sets the fields of o.Result.
+// RegisterWithResult adds the flags of a command that sets the fields of o.Result. waits is set if the change may take a while.
 func (o *ChangeOptions) RegisterWithResult(cmd *cobra.Command, waits bool) {
 	o.RegisterConnection(cmd.Flags())
 	o.registerChange(cmd, waits)

@@ -75,7 +75,8 @@ func runChange(t *testing.T, change func(context.Context, *Conn) error, args ...
 	var o ChangeOptions
 	cmd := &cobra.Command{SilenceUsage: true, SilenceErrors: true}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return o.WithConn(cmd.Context(), change) }
-	o.Register(cmd, false)
+	o.RegisterConnection(cmd.Flags())
+	o.registerChange(cmd, false)
 	markPreviews(cmd)
 	var errs strings.Builder
 	cmd.SetErr(&errs)
