@@ -89,12 +89,7 @@ type userOrSpace struct {
 	userOnly *bool
 }
 
-func (v *userOrSpace) String() string {
-	if v.login == nil {
-		return ""
-	}
-	return v.login.User
-}
+func (v *userOrSpace) String() string { return v.login.User }
 
 func (v *userOrSpace) Type() string { return "string" }
 

@@ -114,7 +114,7 @@ func (o *etcdctlOptions) into(cfg *clientv3.Config, commandTimeout time.Duration
 type notValue struct{ to *bool }
 
 func (v notValue) Type() string   { return "bool" }
-func (v notValue) String() string { return strconv.FormatBool(v.to != nil && !*v.to) }
+func (v notValue) String() string { return strconv.FormatBool(!*v.to) }
 
 func (v notValue) Set(s string) error {
 	is, err := strconv.ParseBool(s)
@@ -139,12 +139,7 @@ func RegisterWriteOut(fs *pflag.FlagSet, to *string, formats []string) {
 
 func (v writeOut) Type() string { return "string" }
 
-func (v writeOut) String() string {
-	if v.to == nil {
-		return ""
-	}
-	return *v.to
-}
+func (v writeOut) String() string { return *v.to }
 
 func (v writeOut) Set(s string) error {
 	switch {

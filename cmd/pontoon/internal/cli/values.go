@@ -10,12 +10,7 @@ import (
 // DaysValue is a duration that may be given in days.
 type DaysValue struct{ To *time.Duration }
 
-func (v DaysValue) String() string {
-	if v.To == nil {
-		return "0"
-	}
-	return humanize.Days(*v.To)
-}
+func (v DaysValue) String() string { return humanize.Days(*v.To) }
 
 func (v DaysValue) Set(text string) (err error) {
 	*v.To, err = parseDays(text)
@@ -39,9 +34,4 @@ func (v ListValue) Set(s string) error {
 
 func (v ListValue) Type() string { return "list" }
 
-func (v ListValue) String() string {
-	if v.To == nil {
-		return ""
-	}
-	return strings.Join(*v.To, ",")
-}
+func (v ListValue) String() string { return strings.Join(*v.To, ",") }

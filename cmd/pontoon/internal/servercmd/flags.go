@@ -29,9 +29,6 @@ func (v urlsValue) Set(s string) (err error) {
 func (v urlsValue) Type() string { return "urls" }
 
 func (v urlsValue) String() string {
-	if v.to == nil {
-		return ""
-	}
 	parts := make([]string, len(*v.to))
 	for i := range *v.to {
 		parts[i] = (*v.to)[i].String()
@@ -57,7 +54,7 @@ func (v sizeValue) Set(s string) error {
 func (v sizeValue) Type() string { return "bytes" }
 
 func (v sizeValue) String() string {
-	if v.to == nil || *v.to == 0 {
+	if *v.to == 0 {
 		return ""
 	}
 	return strconv.FormatInt(*v.to, 10)
@@ -77,12 +74,7 @@ func (v millisValue) Set(s string) error {
 
 func (v millisValue) Type() string { return "ms" }
 
-func (v millisValue) String() string {
-	if v.to == nil {
-		return ""
-	}
-	return strconv.FormatInt(v.to.Milliseconds(), 10)
-}
+func (v millisValue) String() string { return strconv.FormatInt(v.to.Milliseconds(), 10) }
 
 // originsValue is a comma-separated list of web origins.
 type originsValue struct{ to *[]string }
@@ -118,7 +110,7 @@ func (v metricsValue) Set(s string) error {
 func (v metricsValue) Type() string { return "basic|extensive" }
 
 func (v metricsValue) String() string {
-	if v.extensive != nil && *v.extensive {
+	if *v.extensive {
 		return "extensive"
 	}
 	return "basic"
@@ -135,9 +127,6 @@ func (v splitsValue) Set(s string) (err error) {
 func (v splitsValue) Type() string { return "n|keys" }
 
 func (v splitsValue) String() string {
-	if v.to == nil {
-		return ""
-	}
 	parts := make([]string, len(*v.to))
 	for i, k := range *v.to {
 		parts[i] = strings.Trim(strconv.Quote(string(k)), `"`)
@@ -181,9 +170,6 @@ func (v labelsValue) Set(s string) error {
 func (v labelsValue) Type() string { return "labels" }
 
 func (v labelsValue) String() string {
-	if v.to == nil {
-		return ""
-	}
 	var parts []string
 	for name, value := range *v.to {
 		parts = append(parts, name+"="+value)
