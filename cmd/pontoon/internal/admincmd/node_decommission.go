@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -33,12 +32,7 @@ This is rejected while a range with a replica on one of them has lost quorum; se
 		Example: `  pontoon node decommission n2
   pontoon node decommission n7 n8 n9 --dry-run   # preview fault tolerance
   pontoon node decommission n2 --lost            # after a disk failure`,
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return &cli.UsageError{Err: errors.New("expected " + nodeArg)}
-			}
-			return nil
-		},
+		Args:              cli.Expect(cobra.MinimumNArgs(1), nodeArg),
 		ValidArgsFunction: o.NodeNames(),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {

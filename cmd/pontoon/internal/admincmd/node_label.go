@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -25,12 +24,7 @@ or placement rules require it.
 The labels survive restarts. A changed --node-labels replaces them, unless it has only gained labels.`,
 		Example: `  pontoon node label n4 zone=b rack=r7
   pontoon node label n4 rack=              # remove a label`,
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) < 2 {
-				return &cli.UsageError{Err: errors.New("expected " + nodeArg + ", and at least one NAME=VALUE")}
-			}
-			return nil
-		},
+		Args:              cli.Expect(cobra.MinimumNArgs(2), nodeArg+", and at least one NAME=VALUE"),
 		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			changes := map[string]string{}

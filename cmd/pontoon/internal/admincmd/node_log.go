@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"time"
@@ -28,12 +27,7 @@ expires, the node reverts to its --log-level.`,
 		Example: `  pontoon node log n1
   pontoon node log n1 debug --for 10m
   pontoon node log n1 info           # switch back immediately`,
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) == 0 || len(args) > 2 {
-				return &cli.UsageError{Err: errors.New("expected " + nodeArg)}
-			}
-			return nil
-		},
+		Args:              cli.Expect(cobra.RangeArgs(1, 2), nodeArg),
 		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r := &pontoonpb.NodeLogRequest{}

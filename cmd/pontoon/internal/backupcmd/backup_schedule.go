@@ -46,12 +46,7 @@ cluster may still use the location. They resume after pontoon backup create --ac
 		Example: `  pontoon backup schedule s3://backups/prod --every 5m --full 7d --keep 30d
   pontoon backup schedule
   pontoon backup schedule s3://backups/prod --off`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return nil
-			}
-			return cli.OneArg(archiveArg)(cmd, args)
-		},
+		Args: cli.Expect(cobra.MaximumNArgs(1), "one argument: "+archiveArg),
 		RunE: o.run,
 	}
 	o.Register(cmd)

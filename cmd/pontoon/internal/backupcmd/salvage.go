@@ -51,12 +51,7 @@ as they were at the newest revision up to which all ranges are complete. A small
 pass --rewind for such directories.`,
 		Example: `  pontoon salvage /var/lib/pontoon --out rest.db
   pontoon import rest.db --bump-revision 1000000000000 --mark-compacted …`,
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return &cli.UsageError{Err: errors.New("expected the data directories of the surviving nodes")}
-			}
-			return nil
-		},
+		Args: cli.Expect(cobra.MinimumNArgs(1), "the data directories of the surviving nodes"),
 		RunE: f.run,
 	}
 	cmd.Flags().StringVar(&f.out, "out", "", "path of the snapshot file to write")

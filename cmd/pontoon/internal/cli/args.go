@@ -44,9 +44,14 @@ func NoArgs(cmd *cobra.Command, args []string) error {
 
 // OneArg accepts exactly one argument. what names it in the error.
 func OneArg(what string) cobra.PositionalArgs {
-	return func(_ *cobra.Command, args []string) error {
-		if len(args) != 1 {
-			return &UsageError{fmt.Errorf("expected one argument: %s", what)}
+	return Expect(cobra.ExactArgs(1), "one argument: "+what)
+}
+
+// Expect rewords the error of a check of the arguments. what follows the word "expected".
+func Expect(check cobra.PositionalArgs, what string) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if check(cmd, args) != nil {
+			return &UsageError{fmt.Errorf("expected %s", what)}
 		}
 		return nil
 	}

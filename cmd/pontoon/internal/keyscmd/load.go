@@ -43,12 +43,7 @@ To migrate values in place, dump them, change the lines, and load them with --if
   pontoon keys load /copy/ app.jsonl --rename-from /app/
   pontoon keys load /app/ migrated.jsonl --if-unchanged --conflicts again.jsonl
   pontoon keys dump /app/ | pontoon keys load /app/ - -y --endpoints new:2379`,
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) != 2 {
-				return &cli.UsageError{Err: errors.New("expected two arguments: a key prefix, and a file or - for standard input")}
-			}
-			return nil
-		},
+		Args: cli.Expect(cobra.ExactArgs(2), "two arguments: a key prefix, and a file or - for standard input"),
 		RunE: func(_ *cobra.Command, args []string) error { return o.load(args) },
 	}
 	o.registerFlags(cmd, forceAmbiguous)

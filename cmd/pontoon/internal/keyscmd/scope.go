@@ -44,13 +44,8 @@ func (s *scope) parse(args []string) (err error) {
 	return err
 }
 
-// optionalPrefix is the cobra.PositionalArgs of a command that defaults to all keys.
-func optionalPrefix(_ *cobra.Command, args []string) error {
-	if len(args) > 1 {
-		return &cli.UsageError{Err: errors.New("expected at most one argument: a key prefix")}
-	}
-	return nil
-}
+// optionalPrefix checks the arguments of a command that defaults to all keys.
+var optionalPrefix = cli.Expect(cobra.MaximumNArgs(1), "at most one argument: a key prefix")
 
 // resolve looks up --tenant.
 func (s *scope) resolve(ctx context.Context, c *cli.Conn, warnings io.Writer) error {

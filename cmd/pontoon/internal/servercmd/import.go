@@ -83,13 +83,7 @@ Run this command for every node of the new cluster, with the same FILE and --ini
 nodes with the same flags.`,
 		Example: `  pontoon import backup.db --name n1 --data-dir /var/lib/pontoon \
     --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380`,
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) != 1 {
-				return &cli.UsageError{Err: errors.New("expected one argument: a snapshot file, an etcd data directory " +
-					"or a backup location")}
-			}
-			return nil
-		},
+		Args: cli.OneArg("a snapshot file, an etcd data directory or a backup location"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := o.importOffline(cmd, args[0], past); err != nil {
 				return err
