@@ -315,10 +315,7 @@ func newBalanceResumeCommand() *cobra.Command {
 
 // newPauseCommand completes a command that pauses or resumes schedulers.
 func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
-	var (
-		o    = cli.ChangeOptions{Needs: cli.OperatorRole}
-		view cli.ViewOptions
-	)
+	o := cli.ChangeOptions{Needs: cli.OperatorRole}
 	cmd.ValidArgsFunction = func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 		names := slices.DeleteFunc(schedulerNames(), func(s string) bool { return slices.Contains(args, s) })
 		return names, cobra.ShellCompDirectiveNoFileComp
@@ -331,18 +328,17 @@ func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
 			args = slices.DeleteFunc(schedulerNames(), func(name string) bool { return paused && name == "finish" })
 		}
 		if paused {
-			return changeBalance(cmd, &o, &view, &pontoonpb.BalanceSetRequest{Pause: args})
+			return changeBalance(cmd, &o, &pontoonpb.BalanceSetRequest{Pause: args})
 		}
-		return changeBalance(cmd, &o, &view, &pontoonpb.BalanceSetRequest{Resume: args})
+		return changeBalance(cmd, &o, &pontoonpb.BalanceSetRequest{Resume: args})
 	}
-	o.RegisterWithOutput(cmd, &view)
+	o.RegisterWithOutput(cmd)
 	return cmd
 }
 
 func newBalanceSettingsCommand() *cobra.Command {
 	var (
-		o     cli.ViewOptions
-		c     = cli.ChangeOptions{Needs: cli.OperatorRole}
+		o     = cli.ChangeOptions{Needs: cli.OperatorRole}
 		set   []string
 		force bool
 	)
@@ -381,14 +377,11 @@ func newBalanceSettingsCommand() *cobra.Command {
 			if err := o.FromEnv(cli.ReadEnviron(os.Environ())); err != nil {
 				return err
 			}
-			c.ConnOptions = o.ConnOptions // copied here, because only now do the options include the environment
-			return changeBalance(cmd, &c, &o, req)
+			return changeBalance(cmd, &o, req)
 		},
 	}
-	o.Register(cmd)
+	o.RegisterShowOrChange(cmd)
 	cmd.Flags().StringArrayVar(&set, "set", nil, "change a setting; equivalent to a NAME=VALUE argument")
-	cmd.Flags().BoolVarP(&c.Yes, "yes", "y", false, "skip the confirmation prompt")
-	cmd.Flags().BoolVar(&c.DryRun, "dry-run", false, "show what would change without changing anything")
 	cmd.Flags().BoolVar(&force, "force", false, forceFitUsage)
 	return cmd
 }
@@ -414,8 +407,8 @@ func (c *balanceChange) Print(w io.Writer, _ bool) error {
 }
 
 // changeBalance previews a change, and makes it if the operator agrees.
-func changeBalance(cmd *cobra.Command, o *cli.ChangeOptions, view *cli.ViewOptions, req *pontoonpb.BalanceSetRequest) error {
-	return o.Change(cmd, view, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+func changeBalance(cmd *cobra.Command, o *cli.ChangeOptions, req *pontoonpb.BalanceSetRequest) error {
+	return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 		call := func(preview bool) (*balanceChange, error) {
 			req.Preview = preview
 			resp, err := cli.Typed(ctx, a.BalanceSet, req)

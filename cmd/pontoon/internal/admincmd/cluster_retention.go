@@ -16,9 +16,8 @@ import (
 
 func newClusterRetentionCommand() *cobra.Command {
 	var (
-		o    cli.ChangeOptions
-		view cli.ViewOptions
-		req  pontoonpb.RetentionSetRequest
+		o   cli.ChangeOptions
+		req pontoonpb.RetentionSetRequest
 	)
 	cmd := &cobra.Command{
 		Use:   "retention [DURATION|off|default]",
@@ -34,16 +33,15 @@ off keeps all history until a client compacts it. default removes the setting, s
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 && !cmd.Flags().Changed("revisions") {
-				return view.Show(cmd, getRetention)
+				return o.Show(cmd, getRetention)
 			}
 			if err := parseRetention(args, &req); err != nil {
 				return &cli.UsageError{Err: err}
 			}
-			if err := view.FromEnv(cli.ReadEnviron(os.Environ())); err != nil {
+			if err := o.FromEnv(cli.ReadEnviron(os.Environ())); err != nil {
 				return err
 			}
-			o.ConnOptions = view.ConnOptions
-			return o.Change(cmd, &view, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+			return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				call := func(preview bool) (*retentionChange, error) {
 					req.Preview = preview
 					resp, err := cli.Typed(ctx, a.RetentionSet, &req)
@@ -61,9 +59,7 @@ off keeps all history until a client compacts it. default removes the setting, s
 			})
 		},
 	}
-	view.Register(cmd)
-	cmd.Flags().BoolVarP(&o.Yes, "yes", "y", false, "skip the confirmation prompt")
-	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "show what would change without changing anything")
+	o.RegisterShowOrChange(cmd)
 	cmd.Flags().Int64Var(&req.Revisions, "revisions", 0, "keep this many revisions, instead of a duration")
 	return cmd
 }

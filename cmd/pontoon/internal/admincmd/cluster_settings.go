@@ -22,8 +22,7 @@ import (
 
 func newClusterSettingsCommand() *cobra.Command {
 	var (
-		o     cli.ViewOptions
-		c     = cli.ChangeOptions{Needs: cli.OperatorRole}
+		o     = cli.ChangeOptions{Needs: cli.OperatorRole}
 		force bool
 	)
 	cmd := &cobra.Command{
@@ -41,14 +40,11 @@ pontoon balance settings to view their descriptions and change them.`,
 				})
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				c.ConnOptions = o.ConnOptions // copied here, because only now do the options include the environment
-				return setCluster(ctx, &c, cmd, a, args, force)
+				return setCluster(ctx, &o, cmd, a, args, force)
 			})
 		},
 	}
-	o.Register(cmd)
-	cmd.Flags().BoolVarP(&c.Yes, "yes", "y", false, "skip the confirmation prompt")
-	cmd.Flags().BoolVar(&c.DryRun, "dry-run", false, "show what would change without changing anything")
+	o.RegisterShowOrChange(cmd)
 	cmd.Flags().BoolVar(&force, "force", false, forceFitUsage)
 	return cmd
 }

@@ -43,7 +43,6 @@ func allBytes() string {
 
 type presplitOptions struct {
 	cli.ChangeOptions
-	view     cli.ViewOptions
 	tenant   cli.TenantFlag
 	ranges   int
 	alphabet string
@@ -79,7 +78,7 @@ pontoon range scatter. After --keep, small ranges are merged again.`,
 		RunE:              o.run,
 	}
 	o.Needs = cli.OperatorRole
-	o.RegisterWithOutput(cmd, &o.view)
+	o.RegisterWithOutput(cmd)
 	o.tenant.Register(cmd, "use the prefix of this tenant")
 	fs := cmd.Flags()
 	fs.BoolVar(&o.NoWait, "no-wait", false, "start the operation and exit without waiting for it to finish")
@@ -95,7 +94,7 @@ pontoon range scatter. After --keep, small ranges are merged again.`,
 func (o *presplitOptions) run(cmd *cobra.Command, args []string) error {
 	prefix, err := parseScatterPrefix(args)
 	digits := cmp.Or(alphabets[o.alphabet], o.alphabet)
-	switch err = cmp.Or(err, o.view.CheckOutput()); {
+	switch err = cmp.Or(err, o.CheckOutput()); {
 	case err != nil:
 		return err
 	case o.ranges < 2 || o.ranges > presplitMax:
@@ -107,28 +106,21 @@ func (o *presplitOptions) run(cmd *cobra.Command, args []string) error {
 	case cli.SplitKeys(nil, digits, o.ranges) == nil:
 		return &cli.UsageError{Err: fmt.Errorf("invalid --alphabet %q: expected a name or at least two different characters", o.alphabet)}
 	}
-	out := cmd.OutOrStdout()
-	if !o.view.IsTable() {
-		cmd.SetOut(cmd.ErrOrStderr())
-	}
-	return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+	return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 		if err := o.tenant.Resolve(ctx, a, &prefix); err != nil {
-			return err
+			return nil, err
 		}
 		keys := cli.SplitKeys([]byte(prefix), digits, o.ranges)
 		if !o.byData {
 			warnOfSkew(ctx, cmd.ErrOrStderr(), a.KV, prefix, keys)
 		} else if keys, err = quantileKeys(ctx, a.KV, prefix, o.ranges); err != nil {
-			return err
+			return nil, err
 		}
 		result := &presplitResult{Prefix: keyfile.KeyOf([]byte(prefix)), DryRun: o.DryRun}
 		for _, key := range keys {
 			result.SplitKeys = append(result.SplitKeys, keyfile.KeyOf(key))
 		}
-		if err := presplit(ctx, &o.ChangeOptions, cmd, a, []byte(prefix), keys, o.keep); err != nil {
-			return err
-		}
-		return o.view.Write(out, cmd.ErrOrStderr(), result)
+		return result, presplit(ctx, &o.ChangeOptions, cmd, a, []byte(prefix), keys, o.keep)
 	})
 }
 

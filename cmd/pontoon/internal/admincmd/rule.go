@@ -74,7 +74,7 @@ name are kept.`,
 			if err != nil {
 				return &cli.UsageError{Err: err}
 			}
-			return o.Change(cmd, &o.view, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+			return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				if err := o.tenant.Resolve(ctx, a, &r.Prefix); err != nil {
 					return nil, err
 				}
@@ -160,7 +160,7 @@ func newRuleRemoveCommand() *cobra.Command {
 			if len(prefixes) == 0 && o.tenant.Name == "" {
 				return &cli.UsageError{Err: errors.New("specify the prefix of a rule, or --tenant; see pontoon rule list")}
 			}
-			return o.Change(cmd, &o.view, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+			return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				old, err := getRules(ctx, a)
 				if err != nil {
 					return nil, err
@@ -200,14 +200,13 @@ func storedPrefix(warnings io.Writer, rules []*rule.Rule, arg string) string {
 // ruleOptions are the flags of the commands that change rules.
 type ruleOptions struct {
 	cli.ChangeOptions
-	view   cli.ViewOptions
 	tenant cli.TenantFlag
 	force  bool
 }
 
 func (o *ruleOptions) register(cmd *cobra.Command) {
 	o.Needs = cli.OperatorRole
-	o.RegisterWithOutput(cmd, &o.view)
+	o.RegisterWithOutput(cmd)
 	cmd.Flags().BoolVar(&o.force, "force", false, forceFitUsage)
 	o.tenant.Register(cmd, "use the prefix of this tenant")
 }

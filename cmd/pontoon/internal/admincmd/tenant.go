@@ -187,10 +187,7 @@ func secureURLs(urls []string) []string {
 }
 
 func newTenantDeleteCommand() *cobra.Command {
-	var (
-		o    cli.ChangeOptions
-		view cli.ViewOptions
-	)
+	var o cli.ChangeOptions
 	cmd := &cobra.Command{
 		Use:   "delete TENANT",
 		Short: "Delete a tenant and all its data",
@@ -203,23 +200,12 @@ Its prefix and its users' names are retired, and its placement rules stay, until
 		Args:              cli.OneArg("a tenant"),
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := view.CheckOutput(); err != nil {
-				return err
-			}
-			out := cmd.OutOrStdout()
-			if !view.IsTable() {
-				cmd.SetOut(cmd.ErrOrStderr()) // for the preview and the prompt
-			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				result, err := deleteTenant(ctx, cmd, &o, a, args[0])
-				if err != nil {
-					return err
-				}
-				return view.Write(out, cmd.ErrOrStderr(), result)
+			return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				return deleteTenant(ctx, cmd, &o, a, args[0])
 			})
 		},
 	}
-	o.RegisterWithOutput(cmd, &view)
+	o.RegisterWithOutput(cmd)
 	return cmd
 }
 

@@ -32,7 +32,6 @@ leases and the order of revisions are kept. History, versions, the revisions of 
 // options are common to the commands that change an adoption.
 type options struct {
 	change  cli.ChangeOptions
-	view    cli.ViewOptions
 	sources sources
 	rate    string
 
@@ -43,7 +42,7 @@ type options struct {
 
 func (o *options) register(cmd *cobra.Command) {
 	cmd.ValidArgsFunction = cli.NoFile
-	o.change.RegisterWithOutput(cmd, &o.view)
+	o.change.RegisterWithOutput(cmd)
 }
 
 func (o *options) registerCopy(cmd *cobra.Command) {
@@ -60,18 +59,15 @@ const defaultRate = "32MiB"
 // run connects, calls do, and prints its result. The preview goes to the standard error if the output is for a program.
 func (o *options) run(cmd *cobra.Command, do func(context.Context, *cli.Conn, *adopt.Adopter) (*result, error)) error {
 	rate, err := cli.ParseSize(cmp.Or(o.rate, defaultRate))
-	if err = cmp.Or(err, o.view.CheckOutput(), o.sources.check()); err != nil {
+	if err = cmp.Or(err, o.change.CheckOutput(), o.sources.check()); err != nil {
 		return &cli.UsageError{Err: err}
 	}
-	out, errs := cmd.OutOrStdout(), cmd.ErrOrStderr()
-	if !o.view.IsTable() {
-		cmd.SetOut(errs)
-	}
+	errs := cmd.ErrOrStderr()
 	defer o.sources.close()
-	return o.change.WithConn(cmd.Context(), func(ctx context.Context, conn *cli.Conn) error {
+	return o.change.Change(cmd, func(ctx context.Context, conn *cli.Conn) (cli.Answer, error) {
 		a, err := newAdopter(ctx, conn)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		o.sources.timeout = o.change.Timeout
 		a.Dial, a.Rate, a.Progress = o.sources.dial, int64(rate), progressTo(errs)
@@ -79,12 +75,12 @@ func (o *options) run(cmd *cobra.Command, do func(context.Context, *cli.Conn, *a
 		a.Notice = func(text string) { fmt.Fprintln(errs, text) }
 		r, err := do(ctx, conn, a)
 		if _, isStatus := status.FromError(err); err != nil && isStatus {
-			return errors.New(err.Error()) // it names its cluster, and WithConn would blame the destination
+			return nil, errors.New(err.Error()) // it names its cluster, and WithConn would blame the destination
 		} else if err != nil {
-			return err
+			return nil, err
 		}
 		r.DryRun = o.change.DryRun
-		return o.view.Write(out, errs, r)
+		return r, nil
 	})
 }
 

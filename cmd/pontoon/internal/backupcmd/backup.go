@@ -69,9 +69,8 @@ func OpenArchive(arg, identityFile string) (*archive.Archive, error) {
 
 func newBackupCreateCommand() *cobra.Command {
 	var (
-		o    cli.ChangeOptions
-		view cli.ViewOptions
-		ask  pontoonpb.BackupStartRequest
+		o   cli.ChangeOptions
+		ask pontoonpb.BackupStartRequest
 	)
 	cmd := &cobra.Command{
 		Use:   "create LOCATION",
@@ -91,7 +90,7 @@ encrypted for the same recipients.`,
 				return err
 			}
 			ask.Location = location
-			return o.Change(cmd, &view, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+			return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				w := &backupWait{a: a, ask: &ask}
 				if err := w.start(ctx); err != nil || o.NoWait {
 					return &w.result, err
@@ -101,7 +100,7 @@ encrypted for the same recipients.`,
 		},
 	}
 	o.RegisterConnection(cmd.Flags())
-	view.RegisterOutput(cmd)
+	o.RegisterOutput(cmd)
 	cli.AcceptYes(cmd)
 	cmd.Flags().BoolVar(&o.NoWait, "no-wait", false, "start the backup and exit without waiting for it to finish")
 	cmd.Flags().BoolVar(&ask.Full, "full", false, "create a full backup, so that older ones can be pruned")

@@ -172,7 +172,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 		return fmt.Errorf("%s is not a directory: create it, or choose another path", filepath.Dir(o.output))
 	}
 	stdout := cmd.OutOrStdout()
-	if !o.View.IsTable() {
+	if !o.IsTable() {
 		cmd.SetOut(cmd.ErrOrStderr()) // standard output has only the result
 	}
 	p, err := o.From.exportPoint(cmd, a)
@@ -200,7 +200,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	defer remove()
 	result := &exportResult{DryRun: o.DryRun, File: o.output, Revision: int64(p.Revision), readBytes: int64(p.Bytes)}
 	if o.DryRun {
-		return o.View.Write(stdout, cmd.ErrOrStderr(), result)
+		return o.Write(stdout, cmd.ErrOrStderr(), result)
 	}
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 	opt := backup.Options{Scope: o.From.scope, Progress: func(read int64) {
@@ -217,7 +217,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	} else if err != nil {
 		return err
 	}
-	if err := o.View.Write(stdout, cmd.ErrOrStderr(), result); err != nil {
+	if err := o.Write(stdout, cmd.ErrOrStderr(), result); err != nil {
 		return err
 	}
 	printContents(cmd, o.From.scope, contents)

@@ -11,7 +11,6 @@ import (
 // Flags are those that all commands with a bulk write have.
 type Flags struct {
 	cli.ChangeOptions
-	View          cli.ViewOptions
 	Rate          int
 	AsOf          int64
 	Force         bool
@@ -21,7 +20,7 @@ type Flags struct {
 // Register adds the flags to a command. forceWhen ends the usage of --force.
 func (f *Flags) Register(cmd *cobra.Command, forceWhen string) {
 	f.Needs = cli.NoRole
-	f.RegisterWithOutput(cmd, &f.View)
+	f.RegisterWithOutput(cmd)
 	fs := cmd.Flags()
 	fs.IntVar(&f.Rate, "rate", 0, "change at most this many keys per second, to protect slow watchers (default: no limit)")
 	fs.Int64Var(&f.AsOf, "as-of", 0, "leave alone the keys that were written or deleted after this revision (default: the current one)")
@@ -39,7 +38,7 @@ func (f *Flags) Check(cmd *cobra.Command) error {
 	case cmd.Flags().Changed("conflicts") && (f.ConflictsFile == "" || f.ConflictsFile == "-"):
 		return &cli.UsageError{Err: errors.New("invalid --conflicts: expected the file to write")}
 	}
-	return f.View.CheckOutput()
+	return f.CheckOutput()
 }
 
 // UnorderedUsage describes the flag that turns Options.Ordered off.

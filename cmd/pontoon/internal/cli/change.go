@@ -22,7 +22,7 @@ import (
 // ChangeOptions are the options of every command that changes the cluster. Such a command prints a preview, asks for
 // confirmation, makes the change, and waits until it is done.
 type ChangeOptions struct {
-	ConnOptions
+	ViewOptions
 	Yes    bool
 	DryRun bool
 	NoWait bool
@@ -42,11 +42,18 @@ const (
 	NoRole
 )
 
-// RegisterWithOutput adds the flags of a change that is made at once, and whose result is printed by view.
-func (o *ChangeOptions) RegisterWithOutput(cmd *cobra.Command, view *ViewOptions) {
+// RegisterWithOutput adds the flags of a change that is made at once, and whose result is an Answer.
+func (o *ChangeOptions) RegisterWithOutput(cmd *cobra.Command) {
 	o.RegisterConnection(cmd.Flags())
 	o.registerChange(cmd, false)
-	view.RegisterOutput(cmd)
+	o.RegisterOutput(cmd)
+}
+
+// RegisterShowOrChange adds the flags of a command that shows settings, or changes those that it is given.
+func (o *ChangeOptions) RegisterShowOrChange(cmd *cobra.Command) {
+	o.Register(cmd)
+	o.registerChange(cmd, false)
+	cmd.Flags().Lookup("dry-run").Usage = "show what would change without changing anything"
 }
 
 // RegisterWithResult adds the flags of a command that sets the fields of o.Result. waits is set if the change may take a while.

@@ -78,12 +78,12 @@ func (o *Outcome) PrintEffects(w io.Writer) {
 
 // Change runs a command that may prompt, and writes its result. If that is for a program, the preview and the prompt go to
 // standard error.
-func (o *ChangeOptions) Change(cmd *cobra.Command, view *ViewOptions, run func(context.Context, *Conn) (Answer, error)) error {
-	if err := view.CheckOutput(); err != nil {
+func (o *ChangeOptions) Change(cmd *cobra.Command, run func(context.Context, *Conn) (Answer, error)) error {
+	if err := o.CheckOutput(); err != nil {
 		return err
 	}
 	out := cmd.OutOrStdout()
-	if !view.IsTable() {
+	if !o.IsTable() {
 		cmd.SetOut(cmd.ErrOrStderr())
 	}
 	return o.WithConn(cmd.Context(), func(ctx context.Context, a *Conn) error {
@@ -91,6 +91,6 @@ func (o *ChangeOptions) Change(cmd *cobra.Command, view *ViewOptions, run func(c
 		if err != nil {
 			return err
 		}
-		return view.Write(out, cmd.ErrOrStderr(), result)
+		return o.Write(out, cmd.ErrOrStderr(), result)
 	})
 }

@@ -196,7 +196,7 @@ func (w *write) report(ctx context.Context, conn *cli.Conn, c *bulk.Changes, app
 			r.resumeNote = fmt.Sprintf(", before revision %d is compacted", w.sourceRevision)
 		}
 	}
-	printErr := w.View.Write(w.stdout, w.cmd.ErrOrStderr(), r)
+	printErr := w.Write(w.stdout, w.cmd.ErrOrStderr(), r)
 	if err := cmp.Or(failure, printErr); err != nil || r.Conflicts == 0 {
 		return err
 	}

@@ -82,7 +82,7 @@ func (w *write) parseFlags(args []string) error {
 func (w *write) execute(plan planner) error {
 	w.stdout = w.cmd.OutOrStdout()
 	previewAside := func() { // standard output then has only the result, without the preview and the prompt
-		if !w.View.IsTable() {
+		if !w.IsTable() {
 			w.cmd.SetOut(w.cmd.ErrOrStderr())
 		}
 	}
