@@ -1,7 +1,6 @@
 package admincmd
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -60,9 +59,7 @@ file adds rules and events. The cluster is not changed.`,
 				return err
 			}
 			if output == "json" {
-				enc := json.NewEncoder(cmd.OutOrStdout())
-				enc.SetIndent("", "  ")
-				err = enc.Encode(result)
+				err = cli.WriteJSON(cmd.OutOrStdout(), result)
 			} else {
 				err = result.Print(cmd.OutOrStdout())
 			}

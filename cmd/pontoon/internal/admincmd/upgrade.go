@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -167,9 +166,7 @@ func addClusterVersions(cmd *cobra.Command, output *string) {
 func (v *upgradeView) Print(w io.Writer, output string) error {
 	switch output {
 	case "json":
-		enc := json.NewEncoder(w)
-		enc.SetIndent("", "  ")
-		return enc.Encode(v)
+		return cli.WriteJSON(w, v)
 	case "text":
 	default:
 		return &cli.UsageError{Err: fmt.Errorf("invalid --output %q: expected text or json", output)}

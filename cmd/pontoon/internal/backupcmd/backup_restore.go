@@ -16,7 +16,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bulk"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -202,7 +201,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	if o.DryRun {
 		return o.Write(stdout, cmd.ErrOrStderr(), result)
 	}
-	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	bar := cli.NewProgress(cmd.ErrOrStderr())
 	opt := backup.Options{Scope: o.From.scope, Progress: func(read int64) {
 		bar.Tell(cli.Stage{Text: "read " + humanize.Bytes(uint64(read))})
 	}}

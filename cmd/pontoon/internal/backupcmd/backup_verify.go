@@ -11,7 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/spf13/cobra"
@@ -89,7 +88,7 @@ func recordVerified(cmd *cobra.Command, a *archive.Archive, r archive.Ref, how s
 // verifyFiles reads all files. how is set if the newest chain is intact, even if the error reports older backups
 // or repeated versions.
 func verifyFiles(cmd *cobra.Command, a *archive.Archive, result *cli.Result) (how string, err error) {
-	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	bar := cli.NewProgress(cmd.ErrOrStderr())
 	v, err := a.Verify(cmd.Context(), func(v *archive.Verified) {
 		bar.Tell(cli.Stage{Text: humanize.Count(v.Backups, "backup") + ", " + humanize.Bytes(uint64(v.Bytes))})
 	})

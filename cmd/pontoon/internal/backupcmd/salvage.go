@@ -88,7 +88,7 @@ func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 		}
 		o.Logger = log
 	}
-	p := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	p := cli.NewProgress(cmd.ErrOrStderr())
 	o.Progress = func(read int64) {
 		text := "Reading the replicas …"
 		if read > 0 {

@@ -18,7 +18,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
@@ -69,7 +68,7 @@ the same FILE within ten minutes to resume.`,
 				}
 				o.rate = int64(n)
 			}
-			o.progress = cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+			o.progress = cli.NewProgress(cmd.ErrOrStderr())
 			if err := o.save(cmd.Context()); err != nil {
 				return err
 			}

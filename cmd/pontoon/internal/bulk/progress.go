@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -19,7 +18,7 @@ type Counter struct {
 
 // NewCounter returns a counter that prints a verb such as "read", and a number of keys.
 func NewCounter(out io.Writer, verb string) *Counter {
-	return &Counter{verb: verb, bar: cli.Progress{Out: out, Redraws: term.IsTerminal(out)}}
+	return &Counter{verb: verb, bar: cli.NewProgress(out)}
 }
 
 // Tell reports the number of keys so far. It is cheap enough to be called for each key.
@@ -35,7 +34,7 @@ func (c *Counter) End() { c.bar.End() }
 
 // ApplyWithProgress is Apply with a progress bar.
 func (c *Changes) ApplyWithProgress(ctx context.Context, kv pb.KVClient, ranges []Range, rate int, out io.Writer) (Applied, error) {
-	bar := cli.Progress{Out: out, Redraws: term.IsTerminal(out)}
+	bar := cli.NewProgress(out)
 	defer bar.End()
 	total := c.Total()
 	var shown time.Time

@@ -171,7 +171,7 @@ const (
 // Await waits until an operation in the cluster is done, and shows its progress. The operation continues if Await
 // returns early.
 func (o *ChangeOptions) Await(ctx context.Context, cmd *cobra.Command, look func(ctx context.Context) (Stage, error)) error {
-	p := Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	p := NewProgress(cmd.ErrOrStderr())
 	defer p.End()
 	heard := time.Now()
 	for every := AskFirst; ; every = min(every*3/2, AskLater) {
@@ -200,6 +200,9 @@ type Progress struct {
 	share   float64   // share in the last line
 	bars    int
 }
+
+// NewProgress returns the display that suits a stream.
+func NewProgress(out io.Writer) Progress { return Progress{Out: out, Redraws: term.IsTerminal(out)} }
 
 const (
 	barWidth = 30

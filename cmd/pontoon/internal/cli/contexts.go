@@ -75,9 +75,7 @@ func editContexts(edit func(*contextFile) error) error {
 		return err
 	}
 	defer func() { _ = os.Remove(part.Name()) }()
-	encoder := json.NewEncoder(part)
-	encoder.SetIndent("", "  ")
-	if err := errors.Join(encoder.Encode(file), part.Sync(), part.Close()); err != nil {
+	if err := errors.Join(WriteJSON(part, file), part.Sync(), part.Close()); err != nil {
 		return err
 	}
 	return os.Rename(part.Name(), path)

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"runtime"
@@ -65,9 +64,7 @@ func PrintVersion(w io.Writer, output string) error {
 			"Pontoon Version: %s\n", etcdversion.Version, v.Revision, v.Go, v.Platform, v.Version)
 		return err
 	case "json":
-		enc := json.NewEncoder(w)
-		enc.SetIndent("", "  ")
-		return enc.Encode(v)
+		return WriteJSON(w, v)
 	case "text":
 		fmt.Fprintf(w, "pontoon Version: %s\netcd API: %s\n", v.Version, v.EtcdAPI)
 		if v.Revision != "" {

@@ -122,9 +122,7 @@ func (o *ViewOptions) Write(out, errs io.Writer, found Answer) error {
 	case "fields":
 		return term.PrintFields(out, found)
 	case "json":
-		enc := json.NewEncoder(out)
-		enc.SetIndent("", "  ")
-		return enc.Encode(found)
+		return WriteJSON(out, found)
 	case "yaml":
 		text, err := yaml.Marshal(found)
 		if err != nil {
@@ -139,6 +137,13 @@ func (o *ViewOptions) Write(out, errs io.Writer, found Answer) error {
 		}
 	}
 	return found.Print(out, o.output == "wide")
+}
+
+// WriteJSON writes a value as indented JSON.
+func WriteJSON(w io.Writer, value any) error {
+	encoder := json.NewEncoder(w)
+	encoder.SetIndent("", "  ")
+	return encoder.Encode(value)
 }
 
 // screen prints one frame after the other. On a terminal each frame replaces the last one; elsewhere it

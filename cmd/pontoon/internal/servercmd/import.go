@@ -15,7 +15,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
@@ -157,7 +156,7 @@ func (o *serverOptions) importOffline(cmd *cobra.Command, source string, past pa
 	past.identity = cmp.Or(past.identity, server.identity)
 	past.usersFrom = cmp.Or(past.usersFrom, server.usersFrom)
 	o.imports.file, o.imports.past = source, past
-	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	bar := cli.NewProgress(cmd.ErrOrStderr())
 	p := bar
 	end := func() {
 		p.End()
