@@ -87,7 +87,7 @@ writes to the locked keys are blocked until then. The ANCHOR range decides wheth
 // slowView is the output of slow.
 type slowView struct {
 	Requests []slowRequest `json:"requests"`
-	Errors   []string      `json:"errors,omitempty"`
+	cli.Partial
 }
 
 type slowRequest struct {
@@ -134,8 +134,6 @@ func newSlowView(a *cli.Conn, resp *pontoonpb.SlowResponse) *slowView {
 }
 
 func micros(n int64) time.Duration { return time.Duration(n) * time.Microsecond }
-
-func (v *slowView) Warnings() []string { return v.Errors }
 
 // lineMax is the width that tables should have.
 const lineMax = 80
@@ -207,7 +205,7 @@ func withoutCode(text string) string {
 type watchersView struct {
 	Total    int64        `json:"total"`
 	Watchers []watcherRow `json:"watchers"`
-	Errors   []string     `json:"errors,omitempty"`
+	cli.Partial
 }
 
 type watcherRow struct {
@@ -236,8 +234,6 @@ func newWatchersView(a *cli.Conn, resp *pontoonpb.WatchersResponse) *watchersVie
 	return v
 }
 
-func (v *watchersView) Warnings() []string { return v.Errors }
-
 func (v *watchersView) Print(w io.Writer, wide bool) error {
 	if v.Total == 0 {
 		_, err := fmt.Fprintln(w, "No watchers.")
@@ -264,7 +260,7 @@ func (v *watchersView) Print(w io.Writer, wide bool) error {
 // transactionsView is the output of transactions.
 type transactionsView struct {
 	Transactions []transactionRow `json:"transactions"`
-	Errors       []string         `json:"errors,omitempty"`
+	cli.Partial
 }
 
 type transactionRow struct {
@@ -294,8 +290,6 @@ func newTransactionsView(a *cli.Conn, resp *pontoonpb.TransactionsResponse) *tra
 	}
 	return v
 }
-
-func (v *transactionsView) Warnings() []string { return v.Errors }
 
 func (v *transactionsView) Print(w io.Writer, wide bool) error {
 	if len(v.Transactions) == 0 {

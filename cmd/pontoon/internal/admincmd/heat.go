@@ -101,10 +101,8 @@ type busyPrefixes struct {
 	From     time.Time    `json:"from"`
 	To       time.Time    `json:"to"`
 	Prefixes []busyPrefix `json:"prefixes"`
-	Errors   []string     `json:"errors,omitempty"`
+	cli.Partial
 }
-
-func (b *busyPrefixes) Warnings() []string { return b.Errors }
 
 // busiest returns the prefixes of heat.Busiest, as they are printed.
 func busiest(resp *pontoonpb.HeatResponse, by, within string, depth, most int) *busyPrefixes {

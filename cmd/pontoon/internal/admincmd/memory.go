@@ -42,8 +42,8 @@ are waiting for the most memory, and which clients have unread responses.`,
 
 // memoryView is the output of memory.
 type memoryView struct {
-	Nodes  []nodeMemory `json:"nodes"`
-	Errors []string     `json:"errors,omitempty"`
+	Nodes []nodeMemory `json:"nodes"`
+	cli.Partial
 }
 
 type nodeMemory struct {
@@ -102,8 +102,6 @@ func newMemoryView(a *cli.Conn, resp *pontoonpb.MemoryResponse) *memoryView {
 	}
 	return v
 }
-
-func (v *memoryView) Warnings() []string { return v.Errors }
 
 func (v *memoryView) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"NODE", "CLASS", "HELD", "LIMIT", "WAITING", "REJECTED"})

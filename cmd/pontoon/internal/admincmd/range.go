@@ -246,10 +246,8 @@ func (r *rangeView) nodes() string {
 // rangeDetail is the output of range show.
 type rangeDetail struct {
 	rangeView
-	Errors []string `json:"errors,omitempty"`
+	cli.Partial
 }
-
-func (r *rangeDetail) Warnings() []string { return r.Errors }
 
 func (r *rangeDetail) Print(w io.Writer, wide bool) error {
 	span := fmt.Sprintf("from %s to %s", r.from, r.to)

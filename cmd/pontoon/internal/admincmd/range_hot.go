@@ -121,10 +121,8 @@ type hotRange struct {
 
 type hotRanges struct {
 	Ranges []hotRange `json:"ranges"`
-	Errors []string   `json:"errors,omitempty"`
+	cli.Partial
 }
-
-func (h *hotRanges) Warnings() []string { return h.Errors }
 
 func hottest(a *cli.Conn, list *pontoonpb.RangeListResponse, load map[uint64]*rates, most int) *hotRanges {
 	out := &hotRanges{Ranges: []hotRange{}, Errors: list.Errors}

@@ -109,7 +109,7 @@ type rangeTable struct {
 	Ranges    []rangeRow `json:"ranges"`
 	// Placement is range 1. It is not among Ranges, because scripts expect those to have keys.
 	Placement *rangeRow `json:"placementGroup,omitempty"`
-	Errors    []string  `json:"errors,omitempty"`
+	cli.Partial
 }
 
 type rangeRow struct {
@@ -165,8 +165,6 @@ func (l *rangeTable) keepNode(ctx context.Context, a *cli.Conn, node string) err
 	}
 	return nil
 }
-
-func (l *rangeTable) Warnings() []string { return l.Errors }
 
 func (l *rangeTable) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"RANGE", "FROM", "TO", "LEADER", "REPLICAS", "SIZE", "KEYS", "WRITES/S", "READS/S"},

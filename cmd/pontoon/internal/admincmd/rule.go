@@ -257,7 +257,7 @@ func (o *ruleOptions) apply(ctx context.Context, cmd *cobra.Command, a *cli.Conn
 	}
 	req.Preview = false
 	resp, err := cli.Typed(ctx, a.RuleSet, req)
-	c.Applied, c.Doubts = err == nil, resp.GetEffects().GetWarnings()
+	c.Applied, c.Notes = err == nil, resp.GetEffects().GetWarnings()
 	return c, err
 }
 

@@ -122,10 +122,8 @@ type createdTenant struct {
 	Existed     bool         `json:"existed"`
 	LimitsAdded bool         `json:"limitsAdded"` // to a tenant that existed
 	DryRun      bool         `json:"dryRun"`
-	Notes       []string     `json:"warnings,omitempty"`
+	cli.Remarks
 }
-
-func (t *createdTenant) Warnings() []string { return t.Notes }
 
 func (t *createdTenant) Print(w io.Writer, _ bool) error {
 	limits, limited := "", "limited to "+cli.LimitsText(&t.Limits)
@@ -296,12 +294,10 @@ type deletedTenant struct {
 	Settings  []string `json:"settings,omitempty"`
 	Adoptions []string `json:"adoptions,omitempty"`
 	History   string   `json:"history,omitempty"` // when it is removed
-	Notes     []string `json:"warnings,omitempty"`
+	cli.Remarks
 
 	retires bool
 }
-
-func (t *deletedTenant) Warnings() []string { return t.Notes }
 
 func (t *deletedTenant) Print(w io.Writer, _ bool) error {
 	switch {

@@ -70,7 +70,7 @@ endpoints, and otherwise the commands that set such a rule. Any other endpoint w
 // tenantTable is the output of tenant list.
 type tenantTable struct {
 	Tenants []tenantView `json:"tenants"`
-	Notes   []string     `json:"warnings,omitempty"`
+	cli.Remarks
 }
 
 type tenantView struct {
@@ -158,8 +158,6 @@ func usedOfLimit(used, limit int64, format func(int64) string) string {
 	return text
 }
 
-func (l *tenantTable) Warnings() []string { return l.Notes }
-
 func (l *tenantTable) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"TENANT", "PREFIX", "BYTES", "KEYS", "LEASES", "WRITES/S", "FLOOR", "STATE"})
 	for _, v := range l.Tenants {
@@ -173,7 +171,7 @@ func (l *tenantTable) Print(w io.Writer, wide bool) error {
 type tenantDetails struct {
 	tenantView
 	Placement *tenantPlacement `json:"placement"`
-	Notes     []string         `json:"warnings,omitempty"`
+	cli.Remarks
 }
 
 func showTenant(ctx context.Context, a *cli.Conn, name string) (*tenantDetails, error) {
@@ -189,8 +187,6 @@ func showTenant(ctx context.Context, a *cli.Conn, name string) (*tenantDetails, 
 	}
 	return d, nil
 }
-
-func (d *tenantDetails) Warnings() []string { return d.Notes }
 
 func (d *tenantDetails) Print(w io.Writer, _ bool) error {
 	used, limits, state := &d.Used, &d.Limits, d.State

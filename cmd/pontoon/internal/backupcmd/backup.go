@@ -162,7 +162,7 @@ func (w *backupWait) look(ctx context.Context) (cli.Stage, error) {
 	case pontoonpb.BackupStatusResponse_FAILED:
 		return stage, &cli.ExitError{Code: 1, Err: errors.New(st.Text)}
 	case pontoonpb.BackupStatusResponse_DONE:
-		w.result = createdBackup{w.handle.Location, true, st.Revision, st.BaseRevision, st.Bytes, st.Text, st.Warnings}
+		w.result = createdBackup{w.handle.Location, true, st.Revision, st.BaseRevision, st.Bytes, st.Text, cli.Remarks{Notes: st.Warnings}}
 		return cli.Stage{Share: 1, Text: "done", Done: true}, nil
 	case pontoonpb.BackupStatusResponse_REPLACED:
 		return stage, w.start(ctx)
@@ -177,16 +177,14 @@ func (w *backupWait) look(ctx context.Context) (cli.Stage, error) {
 
 // createdBackup is the output of backup create.
 type createdBackup struct {
-	Location string   `json:"location"`
-	Done     bool     `json:"done"` // false with --no-wait
-	Revision int64    `json:"revision,omitempty"`
-	Base     int64    `json:"base,omitempty"` // absent for a full backup
-	Bytes    int64    `json:"bytes"`
-	Text     string   `json:"text"`
-	Doubts   []string `json:"warnings,omitempty"`
+	Location string `json:"location"`
+	Done     bool   `json:"done"` // false with --no-wait
+	Revision int64  `json:"revision,omitempty"`
+	Base     int64  `json:"base,omitempty"` // absent for a full backup
+	Bytes    int64  `json:"bytes"`
+	Text     string `json:"text"`
+	cli.Remarks
 }
-
-func (b *createdBackup) Warnings() []string { return b.Doubts }
 
 func (b *createdBackup) Print(w io.Writer, _ bool) error {
 	_, err := fmt.Fprintln(w, b.Text)

@@ -54,16 +54,13 @@ func Typed[R, T any](ctx context.Context, method func(context.Context, R, ...grp
 type Outcome struct {
 	Effects []string `json:"effects"`
 	Applied bool     `json:"applied"` // false after a dry run, and if there was nothing to change
-	Doubts  []string `json:"warnings,omitempty"`
+	Remarks
 }
 
 // NewOutcome returns the outcome of a call, or of its preview.
 func NewOutcome(e *pontoonpb.ChangeEffects, preview bool) Outcome {
-	return Outcome{Effects: append([]string{}, e.GetLines()...), Applied: e.GetChanged() && !preview, Doubts: e.GetWarnings()}
+	return Outcome{Effects: append([]string{}, e.GetLines()...), Applied: e.GetChanged() && !preview, Notes: e.GetWarnings()}
 }
-
-// Warnings implements Warner.
-func (o *Outcome) Warnings() []string { return o.Doubts }
 
 // PrintEffects writes the effects. It does not break a line that is a command.
 func (o *Outcome) PrintEffects(w io.Writer) {

@@ -29,6 +29,22 @@ type Warner interface {
 	Warnings() []string
 }
 
+// Partial makes a Warner of an answer that embeds it. The errors are those of the nodes or ranges that it lacks.
+type Partial struct {
+	Errors []string `json:"errors,omitempty"`
+}
+
+// Warnings implements Warner.
+func (p *Partial) Warnings() []string { return p.Errors }
+
+// Remarks is Partial for an answer whose JSON has warnings instead of errors.
+type Remarks struct {
+	Notes []string `json:"warnings,omitempty"`
+}
+
+// Warnings implements Warner.
+func (r *Remarks) Warnings() []string { return r.Notes }
+
 // ViewOptions say how an answer is shown.
 type ViewOptions struct {
 	ConnOptions

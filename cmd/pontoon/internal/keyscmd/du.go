@@ -194,12 +194,9 @@ type usageReport struct {
 	Direct      usageRow   `json:"direct"`  // the keys that are in no directory below the prefix
 	Omitted     int64      `json:"omitted"` // smaller directories beyond --limit
 
-	Estimated bool     `json:"estimated,omitempty"`
-	Unlisted  []string `json:"warnings,omitempty"` // about directories that an estimate has not looked at
+	Estimated   bool `json:"estimated,omitempty"`
+	cli.Remarks      // about directories that an estimate has not looked at
 }
-
-// Warnings implements cli.Warner.
-func (r *usageReport) Warnings() []string { return r.Unlisted }
 
 type usageRow struct {
 	Prefix       *string `json:"prefix,omitempty"`

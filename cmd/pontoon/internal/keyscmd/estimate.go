@@ -49,7 +49,7 @@ func (o *usageOptions) estimateUsage(ctx context.Context, c *cli.Conn) (*usageRe
 		})
 	}
 	report := sums.report(revision)
-	report.Estimated, report.Unlisted = true, warnings
+	report.Estimated, report.Notes = true, warnings
 	return report, nil
 }
 
