@@ -17,32 +17,21 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// activityOptions are the options of the commands that show what the nodes are busy with.
-type activityOptions struct {
-	cli.ViewOptions
-	limit uint32
-}
-
-// command completes a command of this kind.
-func (o *activityOptions) command(
+// newActivityCommand completes a command that shows what the nodes are busy with.
+func newActivityCommand(
 	cmd *cobra.Command,
 	look func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error),
 ) *cobra.Command {
-	cmd.Args, cmd.ValidArgsFunction = cli.NoArgs, cli.NoFile
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-			_ = a.LearnNames(ctx)
-			return look(ctx, a, &pontoonpb.ActivityRequest{Limit: o.limit})
-		})
-	}
-	o.Register(cmd)
-	cmd.Flags().Uint32VarP(&o.limit, "limit", "n", 20, "maximum number of entries to show, up to 1000")
-	return cmd
+	limit := cmd.Flags().Uint32P("limit", "n", 20, "maximum number of entries to show, up to 1000")
+	return cli.NewView(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+		_ = a.LearnNames(ctx)
+		return look(ctx, a, &pontoonpb.ActivityRequest{Limit: *limit})
+	})
 }
 
 func newSlowCommand() *cobra.Command {
 	var since time.Time
-	cmd := new(activityOptions).command(&cobra.Command{
+	cmd := newActivityCommand(&cobra.Command{
 		Use:   "slow",
 		Short: "List recent slow requests with a latency breakdown",
 		Long: `List recent requests that took longer than their node's --warning-unary-request-duration, newest first.
@@ -59,7 +48,7 @@ Each request is followed by its phases, with the range and node that accounted f
 }
 
 func newWatchersCommand() *cobra.Command {
-	return new(activityOptions).command(&cobra.Command{
+	return newActivityCommand(&cobra.Command{
 		Use:   "watchers",
 		Short: "List lagging and busy watchers",
 		Long: `List the watchers on all nodes: lagging watchers first, then the busiest. LAG is the age of the oldest
@@ -72,7 +61,7 @@ event that the client has not received yet.`,
 }
 
 func newTransactionsCommand() *cobra.Command {
-	return new(activityOptions).command(&cobra.Command{
+	return newActivityCommand(&cobra.Command{
 		Use:   "transactions",
 		Short: "List transactions with long-held locks",
 		Long: `List cross-range transactions that have held locks for more than 2s, and how each will be resolved. Other

@@ -340,52 +340,45 @@ func (p *page) problem(name string, found *pontoonpb.Problem) {
 // newClusterEventsCommand lists the events that the placement leader has recorded.
 func newClusterEventsCommand() *cobra.Command {
 	var (
-		o     cli.ViewOptions
 		since time.Time
 		limit uint
 	)
-	cmd := &cobra.Command{
+	cmd := cli.NewView(&cobra.Command{
 		Use:   "events",
 		Short: "List recent cluster events",
 		Long: `List the cluster events of the last 14 days: problems raised and cleared, nodes that restarted, joined or
 left, jobs, recoveries, and paused schedulers. For changes made by clients, use pontoon audit. For moves of ranges,
 use pontoon balance plan.`,
-		Example:           "  pontoon cluster events\n  pontoon cluster events --since 1h -o json",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-				resp, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
-				if err != nil {
-					return nil, err
-				}
-				learnOverview(a, resp)
-				out := &eventTable{Events: []eventView{}}
-				// Events arrive newest first, but those with the same timestamp are in chronological order.
-				slices.SortStableFunc(resp.Events, func(x, y *pontoonpb.Event) int {
-					return cmp.Compare(x.TimeUnixMs, y.TimeUnixMs)
-				})
-				events := slices.DeleteFunc(resp.Events, func(e *pontoonpb.Event) bool { return time.UnixMilli(e.TimeUnixMs).Before(since) })
-				if limit > 0 && uint(len(events)) > limit {
-					events = events[uint(len(events))-limit:]
-				}
-				for _, e := range events {
-					v := eventView{
-						Time:  time.UnixMilli(e.TimeUnixMs).UTC(),
-						Kind:  e.Kind,
-						Text:  e.Text,
-						Ended: e.Ended,
-					}
-					if e.Node != 0 {
-						v.Node = a.NodeName(e.Node)
-					}
-					out.Events = append(out.Events, v)
-				}
-				return out, nil
-			})
-		},
-	}
-	o.Register(cmd)
+		Example: "  pontoon cluster events\n  pontoon cluster events --since 1h -o json",
+	}, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+		resp, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
+		if err != nil {
+			return nil, err
+		}
+		learnOverview(a, resp)
+		out := &eventTable{Events: []eventView{}}
+		// Events arrive newest first, but those with the same timestamp are in chronological order.
+		slices.SortStableFunc(resp.Events, func(x, y *pontoonpb.Event) int {
+			return cmp.Compare(x.TimeUnixMs, y.TimeUnixMs)
+		})
+		events := slices.DeleteFunc(resp.Events, func(e *pontoonpb.Event) bool { return time.UnixMilli(e.TimeUnixMs).Before(since) })
+		if limit > 0 && uint(len(events)) > limit {
+			events = events[uint(len(events))-limit:]
+		}
+		for _, e := range events {
+			v := eventView{
+				Time:  time.UnixMilli(e.TimeUnixMs).UTC(),
+				Kind:  e.Kind,
+				Text:  e.Text,
+				Ended: e.Ended,
+			}
+			if e.Node != 0 {
+				v.Node = a.NodeName(e.Node)
+			}
+			out.Events = append(out.Events, v)
+		}
+		return out, nil
+	})
 	cli.RegisterSince(cmd, &since)
 	cmd.Flags().UintVarP(&limit, "limit", "n", 0, "maximum number of events to list; the newest are kept (0: all)")
 	return cmd

@@ -31,33 +31,25 @@ keeps rebalancing from undoing a move, a leadership transfer or a presplit until
 const jobArg = "a job ID (see pontoon job list)"
 
 func newJobListCommand() *cobra.Command {
-	var o cli.ViewOptions
-	cmd := &cobra.Command{
-		Use:               "list",
-		Short:             "List unfinished jobs, pins and decommissions",
-		Example:           "  pontoon job list --watch",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
-				if err != nil {
-					return nil, err
-				}
-				out := &jobTable{Jobs: []jobView{}, Decommissions: decommissions(a, p)}
-				for _, j := range p.Jobs {
-					if v := newJobView(a, j, p); v.Until.IsZero() {
-						out.Jobs = append(out.Jobs, v)
-					} else {
-						out.Pins = append(out.Pins, v)
-					}
-				}
-				return out, nil
-			})
-		},
-	}
-	o.Register(cmd)
-	return cmd
+	return cli.NewView(&cobra.Command{
+		Use:     "list",
+		Short:   "List unfinished jobs, pins and decommissions",
+		Example: "  pontoon job list --watch",
+	}, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+		p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+		if err != nil {
+			return nil, err
+		}
+		out := &jobTable{Jobs: []jobView{}, Decommissions: decommissions(a, p)}
+		for _, j := range p.Jobs {
+			if v := newJobView(a, j, p); v.Until.IsZero() {
+				out.Jobs = append(out.Jobs, v)
+			} else {
+				out.Pins = append(out.Pins, v)
+			}
+		}
+		return out, nil
+	})
 }
 
 // runningJobs counts the jobs that still have work to do. A pin only keeps a finished split or move in place.

@@ -48,17 +48,11 @@ func leasePages(ctx context.Context, a *cli.Conn, filter leaseowner.Filter, f fu
 }
 
 func newLeasesListCommand() *cobra.Command {
-	var o cli.ViewOptions
-	cmd := &cobra.Command{
-		Use:               "list",
-		Short:             "Count the leases of each owner",
-		Example:           "  pontoon tenant leases list",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
-		RunE:              func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, showLeases) },
-	}
-	o.Register(cmd)
-	return cmd
+	return cli.NewView(&cobra.Command{
+		Use:     "list",
+		Short:   "Count the leases of each owner",
+		Example: "  pontoon tenant leases list",
+	}, showLeases)
 }
 
 // leaseTable is the output of tenant leases list.

@@ -14,8 +14,7 @@ import (
 )
 
 func newMemoryCommand() *cobra.Command {
-	var o cli.ViewOptions
-	cmd := &cobra.Command{
+	return cli.NewView(&cobra.Command{
 		Use:   "memory",
 		Short: "Show request memory usage by node",
 		Long: `Show how much of each node's --memory-limit is in use by each request class, which list requests hold or
@@ -23,21 +22,14 @@ are waiting for the most memory, and which clients have unread responses.`,
 		Example: `  pontoon debug memory
   pontoon debug memory --watch
   pontoon debug memory -o wide         # include idle request classes`,
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-				resp, err := a.Memory(ctx, &pontoonpb.MemoryRequest{})
-				if err != nil {
-					return nil, err
-				}
-				_ = a.LearnNames(ctx)
-				return newMemoryView(a, resp), nil
-			})
-		},
-	}
-	o.Register(cmd)
-	return cmd
+	}, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+		resp, err := a.Memory(ctx, &pontoonpb.MemoryRequest{})
+		if err != nil {
+			return nil, err
+		}
+		_ = a.LearnNames(ctx)
+		return newMemoryView(a, resp), nil
+	})
 }
 
 // memoryView is the output of memory.

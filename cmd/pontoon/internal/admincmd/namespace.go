@@ -201,17 +201,11 @@ tokens and ends its streams. It deletes no keys. If the user is deleted later, i
 }
 
 func newNamespaceListCommand() *cobra.Command {
-	var o cli.ViewOptions
-	cmd := &cobra.Command{
-		Use:               "list",
-		Short:             "List the users that have a namespace",
-		Example:           "  pontoon tenant namespace list",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
-		RunE:              func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, showNamespaces) },
-	}
-	o.Register(cmd)
-	return cmd
+	return cli.NewView(&cobra.Command{
+		Use:     "list",
+		Short:   "List the users that have a namespace",
+		Example: "  pontoon tenant namespace list",
+	}, showNamespaces)
 }
 
 // namespaceTable is the output of tenant namespace list.

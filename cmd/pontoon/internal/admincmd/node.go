@@ -38,24 +38,16 @@ pontoon server --join.`,
 const nodeArg = "a node name or ID (see pontoon node list)"
 
 func newNodeListCommand() *cobra.Command {
-	var o cli.ViewOptions
-	cmd := &cobra.Command{
+	return cli.NewView(&cobra.Command{
 		Use:   "list",
 		Short: "List nodes with their state, leaders, replicas, disk usage and load",
 		Long: `List nodes with their state, leaders, replicas, disk usage and load. A CPU of 100% is the time of one CPU. LATENCY is
 how long the node takes to respond to most other nodes.`,
-		Example:           "  pontoon node list\n  pontoon node list --watch",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
-				return newNodeTable(a, p), err
-			})
-		},
-	}
-	o.Register(cmd)
-	return cmd
+		Example: "  pontoon node list\n  pontoon node list --watch",
+	}, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+		p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+		return newNodeTable(a, p), err
+	})
 }
 
 func newNodeShowCommand() *cobra.Command {

@@ -214,17 +214,11 @@ func newQuotaRemoveCommand() *cobra.Command {
 }
 
 func newQuotaListCommand() *cobra.Command {
-	var o cli.ViewOptions
-	cmd := &cobra.Command{
-		Use:               "list",
-		Short:             "List quotas and their usage",
-		Example:           "  pontoon quota list --watch",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
-		RunE:              func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, showQuotas) },
-	}
-	o.Register(cmd)
-	return cmd
+	return cli.NewView(&cobra.Command{
+		Use:     "list",
+		Short:   "List quotas and their usage",
+		Example: "  pontoon quota list --watch",
+	}, showQuotas)
 }
 
 // quotaTable is the output of quota list.

@@ -282,17 +282,11 @@ func ruleOf(s *pontoonpb.RuleStatus) *rule.Rule {
 }
 
 func newRuleListCommand() *cobra.Command {
-	var o cli.ViewOptions
-	cmd := &cobra.Command{
-		Use:               "list",
-		Short:             "List placement rules and whether they are met",
-		Example:           "  pontoon rule list --watch\n  pontoon rule list -o yaml > rules.yaml",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
-		RunE:              func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, showRules) },
-	}
-	o.Register(cmd)
-	return cmd
+	return cli.NewView(&cobra.Command{
+		Use:     "list",
+		Short:   "List placement rules and whether they are met",
+		Example: "  pontoon rule list --watch\n  pontoon rule list -o yaml > rules.yaml",
+	}, showRules)
 }
 
 // ruleTable is the output of rule list.

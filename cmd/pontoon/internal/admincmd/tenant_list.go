@@ -19,11 +19,8 @@ import (
 )
 
 func newTenantListCommand() *cobra.Command {
-	var (
-		o       cli.ViewOptions
-		retired bool
-	)
-	cmd := &cobra.Command{
+	var retired bool
+	cmd := cli.NewView(&cobra.Command{
 		Use:   "list",
 		Short: "List tenants and their usage",
 		Long: `List tenants, with their usage and their limits. FLOOR is the oldest revision that a tenant can read or watch
@@ -31,17 +28,13 @@ from: earlier ones have been compacted, or precede the tenant.
 
 --retired lists the prefixes that deleted tenants and users had. The names of users are stored as hashes, so they are
 only counted; pontoon tenant show NAME tells whether one is retired.`,
-		Example:           "  pontoon tenant list --watch",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if retired {
-				return o.Show(cmd, listRetired)
-			}
-			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) { return listTenants(ctx, a, "") })
-		},
-	}
-	o.Register(cmd)
+		Example: "  pontoon tenant list --watch",
+	}, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+		if retired {
+			return listRetired(ctx, a)
+		}
+		return listTenants(ctx, a, "")
+	})
 	cmd.Flags().BoolVar(&retired, "retired", false, "list retired names and prefixes instead")
 	return cmd
 }

@@ -67,6 +67,15 @@ func (o *ViewOptions) Register(cmd *cobra.Command) {
 	fs.Lookup("watch").NoOptDefVal = WatchEvery.String()
 }
 
+// NewView completes a command without arguments that shows what look finds.
+func NewView(cmd *cobra.Command, look func(ctx context.Context, a *Conn) (Answer, error)) *cobra.Command {
+	var o ViewOptions
+	cmd.Args, cmd.ValidArgsFunction = NoArgs, NoFile
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, look) }
+	o.Register(cmd)
+	return cmd
+}
+
 // RegisterOutput adds the flags that select the output format.
 func (o *ViewOptions) RegisterOutput(cmd *cobra.Command) {
 	cmd.Flags().StringVarP(&o.output, "output", "o", "table", "output format: "+strings.Join(Formats, ", "))
