@@ -42,7 +42,6 @@ delete, transaction and lease operation, and those with --audit-reads record the
   pontoon audit /registry/pods/default/web --since 1h     # or with --key
   pontoon audit --prefix /registry/secrets/ --op delete   # also in transactions
   pontoon audit --by alice --since 21:30 --until 21:45 -o json`,
-		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), o.prefix)
 			if err := o.read(args, time.Now()); err != nil {

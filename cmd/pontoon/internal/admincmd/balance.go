@@ -46,8 +46,7 @@ records up to 1,000 changes, and eight per range. For those of one range, use po
 		Example: "  pontoon balance plan --watch\n" +
 			"  pontoon balance plan --since 00:00   # what moved today\n" +
 			"  pontoon balance plan -o wide         # more past changes, and all reasons",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			q := &pontoonpb.PlanQuery{History: true}
 			if since != "" {

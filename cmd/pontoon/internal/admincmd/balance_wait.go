@@ -27,9 +27,8 @@ func newBalanceWaitCommand() *cobra.Command {
 		Long: `Wait until the cluster is at rest: no step is in progress, queued or blocked, and all nodes are reachable.
 
 The exit code is 3 if the timeout expires first, or if nothing moves while a scheduler is paused. The error has the reason.`,
-		Example:           "  pontoon balance wait\n  pontoon balance wait --timeout 10m",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon balance wait\n  pontoon balance wait --timeout 10m",
+		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if timeout <= 0 {
 				return &cli.UsageError{Err: fmt.Errorf("invalid --timeout %v: expected a positive duration", timeout)}

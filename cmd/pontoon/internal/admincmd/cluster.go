@@ -39,9 +39,8 @@ zone failures tolerated, disk usage, the history, the last backup, throughput an
 The exit code is 3 if there is a problem: for example, a node is unreachable or drained, a range is leaderless or
 under-replicated, the cluster cannot tolerate another failure, or an alarm is active. Warnings, such as a disk
 that is at least 85% full or a zone whose loss would cost quorum, do not affect the exit code, and neither does advice.`,
-		Example:           "  pontoon cluster status\n  pontoon cluster status --watch\n  pontoon cluster status -o json",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon cluster status\n  pontoon cluster status --watch\n  pontoon cluster status -o json",
+		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var last *clusterView
 			err := o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {

@@ -30,7 +30,6 @@ off keeps all history until a client compacts it. default removes the setting, s
   pontoon cluster retention 1h
   pontoon cluster retention --revisions 100000
   pontoon cluster retention off --yes`,
-		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 && !cmd.Flags().Changed("revisions") {
 				return o.Show(cmd, getRetention)

@@ -30,8 +30,7 @@ func newClusterSettingsCommand() *cobra.Command {
 		Short: "Show or change cluster-wide settings",
 		Long: `Show or change cluster-wide settings. The rebalancing settings appear here as a single entry; use
 pontoon balance settings to view their descriptions and change them.`,
-		Example:           "  pontoon cluster settings\n  pontoon cluster settings -o json",
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon cluster settings\n  pontoon cluster settings -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {

@@ -35,8 +35,7 @@ The printed URL contains a random access key. Requests without it are rejected.`
 		Example: `  pontoon console
   pontoon console --read-only --port 8080
   pontoon console --endpoints=https://n1:2379 --cacert=ca.crt`,
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				return o.serve(ctx, cmd, a)

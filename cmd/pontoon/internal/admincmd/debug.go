@@ -53,9 +53,8 @@ are replaced with hashes that are consistent across its files. The command lists
 them. If auth is enabled, it requires the role pontoon:operator or root.`,
 		Example: `  pontoon debug bundle
   pontoon debug bundle --data-dir /var/lib/pontoon  # if a node does not start`,
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
-		RunE:              func(cmd *cobra.Command, _ []string) error { return o.run(cmd) },
+		Args: cli.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return o.run(cmd) },
 	}
 	fs := cmd.Flags()
 	o.RegisterConnection(fs)

@@ -40,8 +40,7 @@ func newTopPrefixesCommand() *cobra.Command {
   pontoon top prefixes --since 24h --by reads --prefix /registry/
   pontoon top prefixes --depth 1              # by top-level directory
   pontoon top prefixes --by events            # events sent to watchers`,
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			kind := slices.Index(heatKinds, by)
 			switch {

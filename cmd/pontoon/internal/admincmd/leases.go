@@ -112,9 +112,8 @@ func newLeasesRevokeCommand() *cobra.Command {
 		Short: "Revoke all leases of a tenant or user",
 		Long: `Revoke all leases of a tenant, a user or a namespace, and delete their keys. It also works after the user was
 deleted. Stop the tenant's clients first, or they may grant new leases.`,
-		Example:           "  pontoon tenant leases revoke --tenant blue\n  pontoon tenant leases revoke --for-user alice",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon tenant leases revoke --tenant blue\n  pontoon tenant leases revoke --for-user alice",
+		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := tenant.Check(user != "" || namespace != ""); err != nil {
 				return err

@@ -38,8 +38,7 @@ func newNamespaceSetCommand() *cobra.Command {
 		Long: `Give a user a namespace. This revokes the user's tokens and ends its streams. It moves no keys, and grants
 no permissions. Users may share a namespace, but one namespace cannot contain another. A deleted tenant's
 prefix, a tenant without users, or a user that has had a namespace needs --same-customer.`,
-		Example:           "  pontoon tenant namespace set ops --tenant blue\n  pontoon tenant namespace set app /app/",
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon tenant namespace set ops --tenant blue\n  pontoon tenant namespace set app /app/",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := tenant.Check(len(args) > 1); err != nil {
 				return err
@@ -165,9 +164,8 @@ func newNamespaceRemoveCommand() *cobra.Command {
 		Short: "Remove a user's namespace",
 		Long: `Remove a user's namespace, so that it uses full keys and only its roles confine it. This revokes the user's
 tokens and ends its streams. It deletes no keys. If the user is deleted later, its name stays retired.`,
-		Example:           "  pontoon tenant namespace remove blue",
-		Args:              cli.OneArg("a user"),
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon tenant namespace remove blue",
+		Args:    cli.OneArg("a user"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				api, user, out := pontoonpb.NewNamespacesClient(a.GRPC), args[0], cmd.OutOrStdout()

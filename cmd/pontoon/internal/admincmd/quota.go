@@ -127,7 +127,6 @@ removes a limit.`,
 		Example: `  pontoon quota set /app/ --bytes 10GiB --keys 1000000 --writes 500
   pontoon quota set --for-user alice --writes 100 --reads 1000 --connections 200
   pontoon quota set --for-user alice --leases 1000`,
-		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := cmp.Or(tenant.Check(len(args) > 0 || user != ""), limits.parse()); err != nil {
 				return err
@@ -182,10 +181,9 @@ func newQuotaRemoveCommand() *cobra.Command {
 		dryRun bool
 	)
 	cmd := &cobra.Command{
-		Use:               "remove [PREFIX]",
-		Short:             "Remove all limits from a prefix or user",
-		Example:           "  pontoon quota remove /app/\n  pontoon quota remove --for-user alice",
-		ValidArgsFunction: cli.NoFile,
+		Use:     "remove [PREFIX]",
+		Short:   "Remove all limits from a prefix or user",
+		Example: "  pontoon quota remove /app/\n  pontoon quota remove --for-user alice",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := tenant.Check(len(args) > 0 || user != ""); err != nil {
 				return err

@@ -30,8 +30,7 @@ pontoon range explain ID says why it has not been split automatically.`,
 		Example: `  pontoon top ranges
   pontoon top ranges --watch --limit 5
   pontoon top ranges --over 10s         # average over 10 seconds`,
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if over <= 0 || most < 1 {
 				return &cli.UsageError{Err: errors.New("--over and --limit must be positive")}

@@ -45,7 +45,6 @@ group, which holds no keys. For the busiest ranges first, use pontoon top ranges
 			}
 			return cli.NoArgs(cmd, args)
 		},
-		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if over < 0 {
 				return &cli.UsageError{Err: fmt.Errorf("invalid --over %v: expected a positive duration, or 0", over)}

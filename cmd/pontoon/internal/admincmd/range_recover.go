@@ -49,9 +49,8 @@ It rewinds no range. So it refuses if a transaction could be left partly applied
 across ranges has run since shortly before the loss. --allow-partial-txns accepts that.
 
 If the command is interrupted, run it again.`,
-		Example:           "  pontoon range recover --dry-run\n  pontoon range recover",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon range recover --dry-run\n  pontoon range recover",
+		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				conn := a.GRPC

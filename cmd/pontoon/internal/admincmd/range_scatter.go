@@ -73,9 +73,8 @@ pontoon range scatter. After --keep, small ranges are merged again.`,
 		Example: `  pontoon range presplit /users/ --ranges 32
   pontoon range presplit /blobs/ --ranges 256 --alphabet hex --keep 72h
   pontoon range presplit /orders/ --ranges 16 --by-data`,
-		Args:              o.tenant.OrPrefix,
-		ValidArgsFunction: cli.NoFile,
-		RunE:              o.run,
+		Args: o.tenant.OrPrefix,
+		RunE: o.run,
 	}
 	o.Needs = cli.OperatorRole
 	o.RegisterWithOutput(cmd)
@@ -294,9 +293,8 @@ func newRangeScatterCommand() *cobra.Command {
 
 New ranges start on the nodes of the range that they were split from, and rebalancing evens out all ranges together,
 not those of each prefix.`,
-		Example:           "  pontoon range split /app/a /app/b /app/c --yes\n  pontoon range scatter /app/",
-		Args:              tenant.OrPrefix,
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon range split /app/a /app/b /app/c --yes\n  pontoon range scatter /app/",
+		Args:    tenant.OrPrefix,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			prefix, err := parseScatterPrefix(args)
 			if err != nil {

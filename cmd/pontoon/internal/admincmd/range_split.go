@@ -47,7 +47,6 @@ integers, and generated ones are spread evenly from 1 to 7fffffffffffffff. Dupli
 			}
 			return nil
 		},
-		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if named != "" {
 				return onRange(&o, cmd, named, func(ctx context.Context, a *cli.Conn, d *pontoonpb.Descriptor) error {

@@ -52,7 +52,6 @@ name are kept.`,
   pontoon rule set "" --replicas 5 --forbid role=events --dry-run
   pontoon rule set --tenant blue --leaders zone=a
   pontoon rule set --file rules.yaml`,
-		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			err := o.tenant.Check(len(args) > 0)
 			rules := []*rule.Rule{&r}
@@ -148,11 +147,10 @@ func ruleFor(rules []*rule.Rule, prefix string) *rule.Rule {
 func newRuleRemoveCommand() *cobra.Command {
 	var o ruleOptions
 	cmd := &cobra.Command{
-		Use:               "remove PREFIX… | --tenant NAME",
-		Short:             "Remove placement rules",
-		Long:              "Remove placement rules. Their keys then follow the rule of a shorter prefix, or the cluster's settings.",
-		Example:           "  pontoon rule remove /registry/events/\n  pontoon rule remove \"\" --dry-run",
-		ValidArgsFunction: cli.NoFile,
+		Use:     "remove PREFIX… | --tenant NAME",
+		Short:   "Remove placement rules",
+		Long:    "Remove placement rules. Their keys then follow the rule of a shorter prefix, or the cluster's settings.",
+		Example: "  pontoon rule remove /registry/events/\n  pontoon rule remove \"\" --dry-run",
 		RunE: func(cmd *cobra.Command, prefixes []string) error {
 			if err := o.tenant.Check(len(prefixes) > 0); err != nil {
 				return err

@@ -33,7 +33,8 @@ file adds rules and events. The cluster is not changed.`,
   pontoon balance simulate half-empty
   pontoon balance simulate ./my-cluster.yaml -o json
   pontoon balance simulate --live rules.yaml`,
-		Args: cobra.MaximumNArgs(1),
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault), // files
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if output != "table" && output != "json" {
 				return &cli.UsageError{Err: fmt.Errorf("invalid --output %q: expected table or json", output)}

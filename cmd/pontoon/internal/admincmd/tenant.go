@@ -59,8 +59,7 @@ deleted, with any keys that it has. The customer's certificates then work again.
 		Example: `  pontoon tenant create blue --bytes 8GiB
   pontoon tenant create green --certificate --leases 10000
   pontoon tenant create red --password-stdin -o json < password.txt`,
-		Args:              cli.OneArg("a name"),
-		ValidArgsFunction: cli.NoFile,
+		Args: cli.OneArg("a name"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := c.limits.parse(); err != nil {
 				return err
@@ -194,9 +193,8 @@ It locks the tenant out first, also while ranges are unavailable. If the command
 It succeeds if the tenant does not exist.
 
 Its prefix and its users' names are retired, and its placement rules stay, until pontoon tenant forget.`,
-		Example:           "  pontoon tenant delete blue",
-		Args:              cli.OneArg("a tenant"),
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon tenant delete blue",
+		Args:    cli.OneArg("a tenant"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				return deleteTenant(ctx, cmd, &o, a, args[0])

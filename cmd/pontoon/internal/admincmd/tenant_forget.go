@@ -21,9 +21,8 @@ not the names of its other users. The prefix's placement rules are deleted.
 By running this, you state that nothing refers to it any more: no valid certificate or token has the name, and no
 backup, role or key has the prefix. Otherwise, the next customer's data is mixed with the last one's. If the same
 customer returns, use pontoon tenant create --same-customer instead.`,
-		Example:           "  pontoon tenant forget blue",
-		Args:              cli.OneArg("a name or a prefix"),
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon tenant forget blue",
+		Args:    cli.OneArg("a name or a prefix"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				return forgetTenant(ctx, cmd, &o, pontoonpb.NewTenantsClient(a.GRPC), args[0])

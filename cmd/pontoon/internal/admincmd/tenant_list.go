@@ -46,9 +46,8 @@ func newTenantShowCommand() *cobra.Command {
 		Short: "Show a tenant's users, history, usage, adoptions and endpoints",
 		Long: `Show a tenant's users, history, usage and adoptions. If placement rules keep its keys on some nodes, it prints their
 endpoints, and otherwise the commands that set such a rule. Any other endpoint works too, but forwards the requests.`,
-		Example:           "  pontoon tenant show blue",
-		Args:              cli.OneArg("a tenant"),
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon tenant show blue",
+		Args:    cli.OneArg("a tenant"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if args[0] == "" {
 				return &cli.UsageError{Err: errors.New("expected a tenant; see pontoon tenant list")}

@@ -26,9 +26,8 @@ func newTenantSetCommand() *cobra.Command {
 		Long: `Change a tenant's limits. Limits that you do not specify are unchanged, and a value of 0 removes a limit.
 --connections and --leases apply to each of the tenant's current users, and the others to its prefix.
 A change takes effect within a few seconds.`,
-		Example:           "  pontoon tenant set blue --bytes 16GiB --leases 20000\n  pontoon tenant set blue --writes 0",
-		Args:              cli.OneArg("a tenant"),
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon tenant set blue --bytes 16GiB --leases 20000\n  pontoon tenant set blue --writes 0",
+		Args:    cli.OneArg("a tenant"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := flags.parse(); err != nil {
 				return err

@@ -80,10 +80,9 @@ func newTopViewCommand(name, short string) *cobra.Command {
 	var o cli.ViewOptions
 	screen := topScreen{view: slices.Index(topNames(), name)}
 	cmd := &cobra.Command{
-		Use:               name,
-		Short:             short,
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
+		Use:   name,
+		Short: short,
+		Args:  cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				d, err := getTop(ctx, a, &screen)

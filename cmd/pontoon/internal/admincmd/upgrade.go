@@ -25,9 +25,8 @@ func newFinishUpgradeCommand() *cobra.Command {
 Until then, you can roll back one node at a time, and operations that the previous release could not read are
 rejected. Afterwards, rollback is no longer possible: the only way to downgrade is to restore a backup into a
 new cluster.`,
-		Example:           "  pontoon cluster finish-upgrade --dry-run     # preview the changes\n  pontoon cluster finish-upgrade",
-		Args:              cli.NoArgs,
-		ValidArgsFunction: cli.NoFile,
+		Example: "  pontoon cluster finish-upgrade --dry-run     # preview the changes\n  pontoon cluster finish-upgrade",
+		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				return finishUpgrade(ctx, &o, cmd, a)

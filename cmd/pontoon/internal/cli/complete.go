@@ -27,7 +27,7 @@ func NoFile(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirectiv
 // notFiles are the flags whose values are keys or names in every command.
 var notFiles = []string{"prefix", "namespace", "as", "exclude", "rename-from", "from", "to", "tenant", "for-user"}
 
-// offerNoFilesForKeys keeps shells from completing keys with file names, in a command and its subcommands.
+// offerNoFilesForKeys keeps shells from completing keys with file names.
 func offerNoFilesForKeys(cmd *cobra.Command) {
 	for _, flag := range notFiles {
 		_ = cmd.RegisterFlagCompletionFunc(flag, NoFile) // it fails if the command lacks the flag, or completes it itself
@@ -40,9 +40,6 @@ func offerNoFilesForKeys(cmd *cobra.Command) {
 			}
 			return NoFile(cmd, args, begun)
 		}
-	}
-	for _, sub := range cmd.Commands() {
-		offerNoFilesForKeys(sub)
 	}
 }
 

@@ -77,7 +77,7 @@ func runChange(t *testing.T, change func(context.Context, *Conn) error, args ...
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return o.WithConn(cmd.Context(), change) }
 	o.RegisterConnection(cmd.Flags())
 	o.registerChange(cmd, false)
-	markPreviews(cmd)
+	markPreview(cmd)
 	var errs strings.Builder
 	cmd.SetErr(&errs)
 	cmd.SetArgs(append([]string{"--yes"}, args...))

@@ -37,3 +37,12 @@ func pathOf(cmd *cobra.Command) string {
 	_, path, _ := strings.Cut(cmd.CommandPath(), " ")
 	return path
 }
+
+// Tree returns commands and all commands below them, each before its subcommands.
+func Tree(commands ...*cobra.Command) (all []*cobra.Command) {
+	for _, cmd := range commands {
+		all = append(all, cmd)
+		all = append(all, Tree(cmd.Commands()...)...)
+	}
+	return all
+}

@@ -57,16 +57,13 @@ var (
 	leadingZeros = regexp.MustCompile(`^([+-]?)0[0_]*(\d)`)
 )
 
-// useDecimalFlags makes a decimalValue of every integer flag of a command and its subcommands.
+// useDecimalFlags makes a decimalValue of every integer flag of a command.
 func useDecimalFlags(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if _, server := f.Annotations[ServerFlag]; !server && integerType.MatchString(f.Value.Type()) {
 			f.Value = decimalValue{f.Value}
 		}
 	})
-	for _, sub := range cmd.Commands() {
-		useDecimalFlags(sub)
-	}
 }
 
 // decimalValue is an integer flag in which a leading zero does not mean octal.

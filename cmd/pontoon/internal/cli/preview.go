@@ -21,13 +21,10 @@ type dryRunFlag struct {
 	cmd *cobra.Command
 }
 
-// markPreviews makes a dryRunFlag of every --dry-run below a command.
-func markPreviews(cmd *cobra.Command) {
+// markPreview makes a dryRunFlag of a command's --dry-run.
+func markPreview(cmd *cobra.Command) {
 	if f := cmd.Flags().Lookup("dry-run"); f != nil {
 		f.Value = dryRunFlag{Value: f.Value, cmd: cmd}
-	}
-	for _, sub := range cmd.Commands() {
-		markPreviews(sub)
 	}
 }
 

@@ -39,9 +39,11 @@ replicated by its own Raft group. etcd clients (etcdctl, clientv3, kube-apiserve
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return flagError(c, err) })
 	root.AddCommand(commands...)
 	groupCommands(root)
-	useDecimalFlags(root)
-	markPreviews(root)
-	offerNoFilesForKeys(root)
+	for _, cmd := range Tree(root) {
+		useDecimalFlags(cmd)
+		markPreview(cmd)
+		offerNoFilesForKeys(cmd)
+	}
 	return root
 }
 

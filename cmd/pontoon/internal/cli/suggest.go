@@ -114,11 +114,10 @@ func bySpelling(parent *cobra.Command, word string) []string {
 
 // named returns the paths of the commands below c that have the given name.
 func named(c *cobra.Command, name string) (paths []string) {
-	for _, sub := range c.Commands() {
+	for _, sub := range Tree(c.Commands()...) {
 		if sub.Name() == name {
 			paths = append(paths, pathOf(sub))
 		}
-		paths = append(paths, named(sub, name)...)
 	}
 	return paths
 }

@@ -70,7 +70,7 @@ func (o *ViewOptions) Register(cmd *cobra.Command) {
 // NewView completes a command without arguments that shows what look finds.
 func NewView(cmd *cobra.Command, look func(ctx context.Context, a *Conn) (Answer, error)) *cobra.Command {
 	var o ViewOptions
-	cmd.Args, cmd.ValidArgsFunction = NoArgs, NoFile
+	cmd.Args = NoArgs
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, look) }
 	o.Register(cmd)
 	return cmd
