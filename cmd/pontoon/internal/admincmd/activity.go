@@ -111,10 +111,7 @@ func newSlowView(a *cli.Conn, resp *pontoonpb.SlowResponse) *slowView {
 			Client: r.Client, User: r.User, Error: r.Error,
 		}
 		for _, p := range r.Parts {
-			part := slowPart{Text: p.Text, Took: micros(p.TookUs).Seconds(), Range: p.RangeId}
-			if p.Node != 0 {
-				part.Node = a.NodeName(p.Node)
-			}
+			part := slowPart{Text: p.Text, Took: micros(p.TookUs).Seconds(), Range: p.RangeId, Node: a.OptionalNode(p.Node)}
 			row.Parts = append(row.Parts, part)
 		}
 		v.Requests = append(v.Requests, row)

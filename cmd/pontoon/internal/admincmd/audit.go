@@ -176,13 +176,9 @@ func (t *auditTable) Print(w io.Writer, wide bool) error {
 		if r.Refusals > 0 {
 			what, outcome = humanize.Count(int(r.Refusals), "more call")+" within a second", audit.Refused
 		}
-		revision := "-"
-		if r.Revision > 0 {
-			revision = fmt.Sprint(r.Revision)
-		}
 		user := cli.OrNone(cmp.Or(r.User, r.Certificate))
 		out.Row(cli.TimeText(r.Time), r.Node, user, cli.OrNone(r.Address), cli.OrNone(r.Method), what,
-			revision, outcome, cli.OrNone(r.Code), cli.OrNone(r.Certificate), cli.OrNone(r.Serial))
+			numberOrNone(r.Revision), outcome, cli.OrNone(r.Code), cli.OrNone(r.Certificate), cli.OrNone(r.Serial))
 	}
 	return out.End()
 }

@@ -88,13 +88,9 @@ type stepView struct {
 }
 
 func newStepView(a *cli.Conn, s *pontoonpb.PlanStep) stepView {
-	v := stepView{Kind: s.Kind, Range: s.RangeId, With: s.Other, Scheduler: s.Scheduler, Reason: s.Reason, SinceMillis: s.SinceMs,
-		DoneBytes: s.DoneBytes, TotalBytes: s.TotalBytes, Text: s.Text}
-	if s.Node != 0 {
-		v.To = a.NodeName(s.Node)
-	}
-	if s.Remove != 0 {
-		v.Without = a.NodeName(s.Remove)
+	v := stepView{
+		Kind: s.Kind, Range: s.RangeId, To: a.OptionalNode(s.Node), Without: a.OptionalNode(s.Remove), With: s.Other,
+		Scheduler: s.Scheduler, Reason: s.Reason, SinceMillis: s.SinceMs, DoneBytes: s.DoneBytes, TotalBytes: s.TotalBytes, Text: s.Text,
 	}
 	if len(s.Key) > 0 {
 		v.At = ids.KeyString(s.Key)
@@ -259,14 +255,18 @@ func (p *planView) oncePerRange() (next, held []stepView) {
 	return next, held
 }
 
+// numberOrNone returns the cell for an ID or a revision that may be absent.
+func numberOrNone[T int64 | uint64](n T) string {
+	if n <= 0 {
+		return "-"
+	}
+	return fmt.Sprint(n)
+}
+
 func printRefusals(w io.Writer, wide bool, refusals []stepView) error {
 	t := term.NewTable(w, wide, []string{"RANGE", "NODE", "SCHEDULER", "REASON"})
 	for _, r := range refusals {
-		id := "-"
-		if r.Range != 0 {
-			id = fmt.Sprint(r.Range)
-		}
-		t.Row(id, cli.OrNone(r.To), r.Scheduler, r.Reason)
+		t.Row(numberOrNone(r.Range), cli.OrNone(r.To), r.Scheduler, r.Reason)
 	}
 	return t.End()
 }

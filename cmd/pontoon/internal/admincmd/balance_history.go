@@ -100,17 +100,10 @@ func newHistoryView(a *cli.Conn, h *pontoonpb.BalanceHistory) *historyView {
 		v.Causes = append(v.Causes, cause)
 	}
 	for _, c := range h.Changes {
-		past := pastChangeView{
+		v.Changes = append(v.Changes, pastChangeView{
 			Time: time.UnixMilli(c.TimeUnixMs).UTC(), Kind: c.Kind, Range: c.RangeId, Others: c.Others, CopiedBytes: c.Bytes,
-			Cause: c.Cause, Reason: c.Reason, Text: c.Text,
-		}
-		if c.From != 0 {
-			past.From = a.NodeName(c.From)
-		}
-		if c.To != 0 {
-			past.To = a.NodeName(c.To)
-		}
-		v.Changes = append(v.Changes, past)
+			From: a.OptionalNode(c.From), To: a.OptionalNode(c.To), Cause: c.Cause, Reason: c.Reason, Text: c.Text,
+		})
 	}
 	return v
 }

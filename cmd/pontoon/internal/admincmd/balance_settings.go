@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -85,10 +86,7 @@ func (t *settingTable) Print(w io.Writer, wide bool) error {
 			fmt.Fprintf(w, "Range size: up to %s (%s)\n", s.Effective, s.Reason)
 		}
 	}
-	text := "none"
-	if len(t.Paused) > 0 {
-		text = strings.Join(t.Paused, ", ")
-	}
-	_, err := fmt.Fprintf(w, "Paused schedulers: %s\n", text)
+	paused := cmp.Or(strings.Join(t.Paused, ", "), "none")
+	_, err := fmt.Fprintf(w, "Paused schedulers: %s\n", paused)
 	return err
 }

@@ -193,14 +193,10 @@ func newClusterView(a *cli.Conn, o *pontoonpb.OverviewResponse) *clusterView {
 	}
 	for _, p := range o.Problems {
 		v.Problems = append(v.Problems, withRemedy(p))
-		d := problemView{
-			Text: p.Text, Kind: p.Kind, Remedy: p.Remedy, Ranges: p.Ranges, SinceMillis: p.SinceMs,
+		v.Details = append(v.Details, problemView{
+			Text: p.Text, Kind: p.Kind, Remedy: p.Remedy, Node: a.OptionalNode(p.Node), Ranges: p.Ranges, SinceMillis: p.SinceMs,
 			Severe: p.Severe,
-		}
-		if p.Node != 0 {
-			d.Node = a.NodeName(p.Node)
-		}
-		v.Details = append(v.Details, d)
+		})
 	}
 	return v
 }
@@ -365,16 +361,9 @@ use pontoon balance plan.`,
 			events = events[uint(len(events))-limit:]
 		}
 		for _, e := range events {
-			v := eventView{
-				Time:  time.UnixMilli(e.TimeUnixMs).UTC(),
-				Kind:  e.Kind,
-				Text:  e.Text,
-				Ended: e.Ended,
-			}
-			if e.Node != 0 {
-				v.Node = a.NodeName(e.Node)
-			}
-			out.Events = append(out.Events, v)
+			out.Events = append(out.Events, eventView{
+				Time: time.UnixMilli(e.TimeUnixMs).UTC(), Kind: e.Kind, Text: e.Text, Node: a.OptionalNode(e.Node), Ended: e.Ended,
+			})
 		}
 		return out, nil
 	})

@@ -261,11 +261,7 @@ func (l *jobTable) Print(w io.Writer, wide bool) error {
 	fmt.Fprintln(w)
 	t = term.NewTable(w, wide, []string{"PIN", "KIND", "KEYS", "NODE", "EXPIRES"}, "RANGE", "CREATED")
 	for _, j := range l.Pins {
-		of := "-"
-		if j.Range != 0 {
-			of = fmt.Sprint(j.Range)
-		}
-		t.Row(j.ID, j.Kind, j.span, j.To, j.Until.Format(time.RFC3339), of, j.Created.Format(time.RFC3339))
+		t.Row(j.ID, j.Kind, j.span, j.To, j.Until.Format(time.RFC3339), numberOrNone(j.Range), j.Created.Format(time.RFC3339))
 	}
 	return t.End()
 }

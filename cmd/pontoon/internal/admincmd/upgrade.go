@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -116,10 +117,7 @@ func newUpgradeView(a *cli.Conn, p *pontoonpb.PlanReply) *upgradeView {
 			v.Unheard = append(v.Unheard, name)
 			continue
 		}
-		version := n.GetVersion()
-		if version == "" {
-			version = earlierRelease
-		}
+		version := cmp.Or(n.GetVersion(), earlierRelease)
 		v.Versions[version] = append(v.Versions[version], name)
 	}
 	return v

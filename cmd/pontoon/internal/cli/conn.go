@@ -367,6 +367,14 @@ func (a *Conn) NodeName(id uint64) string {
 	return fmt.Sprintf("%x", id)
 }
 
+// OptionalNode is NodeName for a field that is left out if there is no node.
+func (a *Conn) OptionalNode(id uint64) string {
+	if id == 0 {
+		return ""
+	}
+	return a.NodeName(id)
+}
+
 // quorumTimeout is how long NodeNamed waits for a quorum. Some commands must work without one.
 const quorumTimeout = 2 * time.Second
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -51,9 +52,4 @@ func EndText(d *pontoonpb.Descriptor) string {
 }
 
 // OrNone returns a placeholder for an empty text.
-func OrNone(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return s
-}
+func OrNone(s string) string { return cmp.Or(s, "-") }
