@@ -32,16 +32,16 @@ namespace. For a single lease, use etcdctl lease.`,
 	}, newLeasesListCommand(), newLeasesRevokeCommand())
 }
 
-// leasePages passes the leases that a filter selects to f.
-func leasePages(ctx context.Context, a *cli.Conn, filter leaseowner.Filter, f func([]*pontoonpb.OwnedLease) error) error {
+// eachLease calls f with each lease that a filter selects.
+func eachLease(ctx context.Context, a *cli.Conn, filter leaseowner.Filter, f func(*pontoonpb.OwnedLease)) error {
 	req := &pontoonpb.ListOwnedRequest{Filter: filter}
 	for {
 		resp, err := pontoonpb.NewLeaseOwnersClient(a.GRPC).ListOwned(ctx, req)
 		if err != nil || len(resp.Leases) == 0 {
 			return err
 		}
-		if err := f(resp.Leases); err != nil {
-			return err
+		for _, l := range resp.Leases {
+			f(l)
 		}
 		req.After = resp.Leases[len(resp.Leases)-1].Id
 	}
@@ -68,29 +68,18 @@ type leaseOwnerView struct {
 
 func showLeases(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 	counts := map[leaseowner.Owner]int{}
-	err := leasePages(ctx, a, nil, func(page []*pontoonpb.OwnedLease) error {
-		for _, l := range page {
-			counts[leaseowner.FromProto(l.Owner)]++
-		}
-		return nil
-	})
+	err := eachLease(ctx, a, nil, func(l *pontoonpb.OwnedLease) { counts[leaseowner.FromProto(l.Owner)]++ })
 	if err != nil {
 		return nil, err
 	}
 	out := &leaseTable{Owners: []leaseOwnerView{}}
 	for o, n := range counts {
-		out.Owners = append(out.Owners, leaseOwnerView{o.User, escapedKey(o.Namespace), n})
+		out.Owners = append(out.Owners, leaseOwnerView{o.User, escapedPrefix([]byte(o.Namespace)), n})
 	}
 	slices.SortFunc(out.Owners, func(a, b leaseOwnerView) int {
 		return cmp.Or(b.Leases-a.Leases, cmp.Compare(a.User, b.User), cmp.Compare(a.Namespace, b.Namespace))
 	})
 	return out, nil
-}
-
-// escapedKey returns a key as cli.ParseKey reads it.
-func escapedKey(key string) string {
-	quoted := strconv.Quote(key)
-	return quoted[1 : len(quoted)-1]
 }
 
 func (l *leaseTable) Print(w io.Writer, wide bool) error {
@@ -149,12 +138,7 @@ deleted. Stop the tenant's clients first, or they may grant new leases.`,
 
 func revokeLeases(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions, a *cli.Conn, filter leaseowner.Filter, whose string) error {
 	var all []int64
-	err := leasePages(ctx, a, filter, func(page []*pontoonpb.OwnedLease) error {
-		for _, l := range page {
-			all = append(all, l.Id)
-		}
-		return nil
-	})
+	err := eachLease(ctx, a, filter, func(l *pontoonpb.OwnedLease) { all = append(all, l.Id) })
 	if err != nil {
 		return err
 	}

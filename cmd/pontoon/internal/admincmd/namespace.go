@@ -123,10 +123,7 @@ func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 func warnOfLeases(ctx context.Context, out io.Writer, a *cli.Conn, user string, current []byte) {
 	fmt.Fprintln(out, "It will be unable to renew its existing leases. When they expire, their keys will be deleted.")
 	count, filter := 0, &pontoonpb.LeaseFilter{User: user, ByNamespace: true, Namespace: current}
-	err := leasePages(ctx, a, filter, func(page []*pontoonpb.OwnedLease) error {
-		count += len(page)
-		return nil
-	})
+	err := eachLease(ctx, a, filter, func(*pontoonpb.OwnedLease) { count++ })
 	if err != nil {
 		fmt.Fprintf(out, "Failed to count its leases: %v\n", err)
 		return

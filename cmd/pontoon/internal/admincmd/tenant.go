@@ -220,17 +220,12 @@ func deleteTenant(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	}
 	fmt.Fprintf(out, "Tenant %s will be deleted, with %s under %s and %s.\n", result.Name,
 		previewCount(left.Keys, "key"), result.Prefix, previewCount(left.Leases, "lease"))
-	also := func(what string, names []string) {
-		if len(names) > 0 {
-			fmt.Fprintf(out, "%s to delete: %s\n", what, strings.Join(names, ", "))
-		}
-	}
-	also("Users", t.Members)
+	printDeleted(out, "Users", t.Members)
 	quotas, rules, fences := describeSettings(left.Settings)
-	also("Quotas", quotas)
-	also("Placement rules", rules) // until the upgrade from 0.8.0 is finished
-	also("Write fences of moves to other clusters", fences)
-	also("Adoption records", left.Adoptions)
+	printDeleted(out, "Quotas", quotas)
+	printDeleted(out, "Placement rules", rules) // until the upgrade from 0.8.0 is finished
+	printDeleted(out, "Write fences of moves to other clusters", fences)
+	printDeleted(out, "Adoption records", left.Adoptions)
 	if ok, err := o.Agreed(cmd); !ok {
 		return result, err
 	}
@@ -246,6 +241,13 @@ func deleteTenant(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 		}
 		left = now
 		fmt.Fprintf(cmd.ErrOrStderr(), "Remaining: %d keys, %d leases\n", left.Keys, left.Leases)
+	}
+}
+
+// printDeleted adds a line to a preview, unless there are no names.
+func printDeleted(w io.Writer, what string, names []string) {
+	if len(names) > 0 {
+		fmt.Fprintf(w, "%s to delete: %s\n", what, strings.Join(names, ", "))
 	}
 }
 

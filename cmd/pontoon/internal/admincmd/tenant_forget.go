@@ -3,7 +3,6 @@ package admincmd
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -52,12 +51,8 @@ func forgetTenant(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 			escapedPrefix(freed.Prefix))
 	}
 	quotas, rules, _ := describeSettings(freed.Settings)
-	if len(quotas) > 0 {
-		fmt.Fprintf(out, "Quotas to delete: %s\n", strings.Join(quotas, ", "))
-	}
-	if len(rules) > 0 {
-		fmt.Fprintf(out, "Placement rules to delete: %s\n", strings.Join(rules, ", "))
-	}
+	printDeleted(out, "Quotas", quotas)
+	printDeleted(out, "Placement rules", rules)
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
