@@ -123,7 +123,7 @@ func newJobShowCommand() *cobra.Command {
 }
 
 func newJobCancelCommand() *cobra.Command {
-	var o cli.ChangeOptions
+	o := cli.ChangeOptions{Needs: cli.OperatorRole}
 	cmd := &cobra.Command{
 		Use:               "cancel JOB",
 		Short:             "Cancel a job without undoing its completed steps, or release a pin",
@@ -154,7 +154,6 @@ func newJobCancelCommand() *cobra.Command {
 			})
 		},
 	}
-	o.Needs = cli.OperatorRole
 	o.RegisterWithResult(cmd, false)
 	return cmd
 }

@@ -307,7 +307,7 @@ func (n *nodeDetail) Print(w io.Writer, wide bool) error {
 }
 
 func newNodeDrainCommand() *cobra.Command {
-	var o cli.ChangeOptions
+	o := cli.ChangeOptions{Needs: cli.OperatorRole}
 	cmd := &cobra.Command{
 		Use:   "drain NODE",
 		Short: "Move all leaders off a node before a restart",
@@ -330,7 +330,6 @@ nothing is changed and the exit code is 1. The same holds for a node that is bei
 			})
 		},
 	}
-	o.Needs = cli.OperatorRole
 	o.RegisterWithResult(cmd, true)
 	return cmd
 }
@@ -388,7 +387,7 @@ func leftOver(left, of uint32, one, what string) cli.Stage {
 }
 
 func newNodeUndrainCommand() *cobra.Command {
-	var o cli.ChangeOptions
+	o := cli.ChangeOptions{Needs: cli.OperatorRole}
 	cmd := &cobra.Command{
 		Use:               "undrain NODE",
 		Short:             "Return a drained or decommissioning node to service",
@@ -424,7 +423,6 @@ func newNodeUndrainCommand() *cobra.Command {
 			})
 		},
 	}
-	o.Needs = cli.OperatorRole
 	o.RegisterWithResult(cmd, false)
 	return cmd
 }

@@ -14,7 +14,7 @@ import (
 
 func newNodeDecommissionCommand() *cobra.Command {
 	var (
-		o           cli.ChangeOptions
+		o           = cli.ChangeOptions{Needs: cli.OperatorRole}
 		lost, force bool
 	)
 	cmd := &cobra.Command{
@@ -51,7 +51,6 @@ This is rejected while a range with a replica on one of them has lost quorum; se
 			})
 		},
 	}
-	o.Needs = cli.OperatorRole
 	o.RegisterWithResult(cmd, true)
 	cmd.Flags().BoolVar(&lost, "lost", false, "the nodes have failed permanently: remove them without waiting for their replicas to move")
 	cmd.Flags().BoolVar(&force, "force", false,

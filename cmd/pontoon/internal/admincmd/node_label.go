@@ -14,7 +14,7 @@ import (
 )
 
 func newNodeLabelCommand() *cobra.Command {
-	var o cli.ChangeOptions
+	o := cli.ChangeOptions{Needs: cli.OperatorRole}
 	cmd := &cobra.Command{
 		Use:   "label NODE NAME=VALUE…",
 		Short: "Change a node's labels without a restart",
@@ -40,7 +40,6 @@ The labels survive restarts. A changed --node-labels replaces them, unless it ha
 			})
 		},
 	}
-	o.Needs = cli.OperatorRole
 	o.RegisterWithResult(cmd, false)
 	return cmd
 }

@@ -17,7 +17,7 @@ import (
 )
 
 func newRangeMergeCommand() *cobra.Command {
-	var o cli.ChangeOptions
+	o := cli.ChangeOptions{Needs: cli.OperatorRole}
 	cmd := &cobra.Command{
 		Use:   "merge RANGE",
 		Short: "Merge a range with the next range in key order",
@@ -32,7 +32,6 @@ of the next range. The merge ends any pin of the next range.`,
 			})
 		},
 	}
-	o.Needs = cli.OperatorRole
 	o.RegisterWithResult(cmd, true)
 	return cmd
 }
@@ -112,7 +111,7 @@ func onRange(o *cli.ChangeOptions, cmd *cobra.Command, arg string, run func(cont
 
 func newRangeTransferCommand() *cobra.Command {
 	var (
-		o   cli.ChangeOptions
+		o   = cli.ChangeOptions{Needs: cli.OperatorRole}
 		to  string
 		pin pinFlag
 	)
@@ -141,7 +140,6 @@ still moves it. pontoon job list shows the pin, and pontoon job cancel releases 
 			})
 		},
 	}
-	o.Needs = cli.OperatorRole
 	o.RegisterWithResult(cmd, true)
 	pin.register(cmd)
 	cmd.Flags().StringVar(&to, "to", "", "name or ID of the node to transfer leadership to")
@@ -206,7 +204,7 @@ func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Comman
 
 func newRangeMoveCommand() *cobra.Command {
 	var (
-		o        cli.ChangeOptions
+		o        = cli.ChangeOptions{Needs: cli.OperatorRole}
 		from, to string
 		pin      pinFlag
 	)
@@ -243,7 +241,6 @@ says so if they would undo the move. pontoon job list shows the pin, and pontoon
 			})
 		},
 	}
-	o.Needs = cli.OperatorRole
 	o.RegisterWithResult(cmd, true)
 	pin.register(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "name or ID of the node to move the replica from")

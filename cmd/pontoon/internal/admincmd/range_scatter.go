@@ -24,6 +24,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -208,8 +209,8 @@ func presplit(
 		return err
 	}
 	first.Preview = false
-	paced := &pacedChanges{admin: a, out: cmd.ErrOrStderr()}
-	if _, err := paced.split(ctx, first); err != nil {
+	paced := &pacedChanges{out: cmd.ErrOrStderr()}
+	if _, err := paced.call(ctx, a.RangeSplit, first); err != nil {
 		return err
 	}
 	if end != "\x00" {
@@ -222,7 +223,7 @@ func presplit(
 	keys = withoutBounds(keys, list.Ranges)
 	progress := cli.Progress{Out: cmd.ErrOrStderr()}
 	for i, key := range keys {
-		if _, err := paced.split(ctx, &pontoonpb.RangeSplitRequest{Key: key, Temporary: true}); err != nil {
+		if _, err := paced.call(ctx, a.RangeSplit, &pontoonpb.RangeSplitRequest{Key: key, Temporary: true}); err != nil {
 			return fmt.Errorf("failed to split at %q: %s; run the command again to continue", key, cli.Plain(err))
 		}
 		progress.Tell(cli.Stage{Share: float64(i+1) / float64(len(keys)), Text: "splitting", Done: i == len(keys)-1})
@@ -246,23 +247,14 @@ const limitPause = 10 * time.Second
 
 // pacedChanges makes the changes of one command, and waits whenever they exceed an operator's limit.
 type pacedChanges struct {
-	admin pontoonpb.AdminClient
-	out   io.Writer
-	told  bool
+	out  io.Writer
+	told bool
 }
 
-func (p *pacedChanges) split(ctx context.Context, r *pontoonpb.RangeSplitRequest) (*pontoonpb.RangeChangeResponse, error) {
+// call repeats a change until the limit admits it.
+func (p *pacedChanges) call[R, T any](ctx context.Context, method func(context.Context, R, ...grpc.CallOption) (T, error), req R) (T, error) {
 	for {
-		resp, err := p.admin.RangeSplit(ctx, r)
-		if !p.awaitLimit(ctx, err) {
-			return resp, err
-		}
-	}
-}
-
-func (p *pacedChanges) move(ctx context.Context, r *pontoonpb.RangeMoveRequest) (*pontoonpb.RangeChangeResponse, error) {
-	for {
-		resp, err := p.admin.RangeMove(ctx, r)
+		resp, err := method(ctx, req)
 		if !p.awaitLimit(ctx, err) {
 			return resp, err
 		}
@@ -283,7 +275,7 @@ func (p *pacedChanges) awaitLimit(ctx context.Context, err error) bool {
 
 func newRangeScatterCommand() *cobra.Command {
 	var (
-		o      cli.ChangeOptions
+		o      = cli.ChangeOptions{Needs: cli.OperatorRole}
 		tenant cli.TenantFlag
 	)
 	cmd := &cobra.Command{
@@ -312,12 +304,11 @@ not those of each prefix.`,
 				if ok, err := o.Agreed(cmd); !ok {
 					return err
 				}
-				paced := &pacedChanges{admin: a, out: cmd.ErrOrStderr()}
+				paced := &pacedChanges{out: cmd.ErrOrStderr()}
 				return scatterPrefix(ctx, &o, cmd, a, paced, []byte(prefix))
 			})
 		},
 	}
-	o.Needs = cli.OperatorRole
 	o.RegisterWithResult(cmd, true)
 	tenant.Register(cmd, "use the prefix of this tenant")
 	return cmd
@@ -329,7 +320,7 @@ func previewScatter(ctx context.Context, a *cli.Conn, prefix []byte) (*pontoonpb
 
 // scatterPrefix starts the job, waits for it, and reports where the ranges are.
 func scatterPrefix(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, paced *pacedChanges, prefix []byte) error {
-	resp, err := paced.move(ctx, &pontoonpb.RangeMoveRequest{ScatterPrefix: prefix})
+	resp, err := paced.call(ctx, a.RangeMove, &pontoonpb.RangeMoveRequest{ScatterPrefix: prefix})
 	if err != nil {
 		return err
 	}

@@ -18,7 +18,7 @@ import (
 
 func newRangeSplitCommand() *cobra.Command {
 	var (
-		o     cli.ChangeOptions
+		o     = cli.ChangeOptions{Needs: cli.OperatorRole}
 		lease bool
 		named string
 	)
@@ -65,7 +65,6 @@ integers, and generated ones are spread evenly from 1 to 7fffffffffffffff. Dupli
 			})
 		},
 	}
-	o.Needs = cli.OperatorRole
 	o.RegisterWithResult(cmd, false)
 	cmd.Flags().StringVar(&named, "range", "", "ID of the range to split, or a key in it; the cluster chooses the split key")
 	cmd.Flags().BoolVar(&lease, "lease", false, "split the lease records, at lease IDs instead of keys")
