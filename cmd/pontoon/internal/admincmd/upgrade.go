@@ -137,29 +137,6 @@ func (v *upgradeView) versionText() string {
 	return strings.Join(parts, ", ")
 }
 
-// addClusterVersions adds the flag --cluster to the command version.
-func addClusterVersions(cmd *cobra.Command, output *string) {
-	var (
-		o       cli.ConnOptions
-		cluster bool
-	)
-	o.RegisterConnection(cmd.Flags())
-	cmd.Flags().BoolVar(&cluster, "cluster", false, "show each node's version and whether an upgrade is in progress")
-	own := cmd.RunE
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if !cluster {
-			return own(cmd, args)
-		}
-		return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-			p, err := reportedPlan(ctx, a, false)
-			if err != nil {
-				return err
-			}
-			return newUpgradeView(a, p).Print(cmd.OutOrStdout(), *output)
-		})
-	}
-}
-
 func (v *upgradeView) Print(w io.Writer, output string) error {
 	switch output {
 	case "json":
