@@ -95,11 +95,7 @@ func unfinishedNow(ctx context.Context, c *cli.Conn) (map[string][]gate.Span, er
 	if code := status.Code(err); code == codes.PermissionDenied || code == codes.Unimplemented {
 		return nil, nil
 	}
-	settings := map[string][]byte{}
-	for _, r := range resp.GetSettings() {
-		settings[r.Name] = r.Value
-	}
-	return gate.Adoptions(settings), err
+	return gate.Adoptions(cli.ValuesOf(resp)), err
 }
 
 // unfinishedAt returns the keys of the adoptions that were not cut at a point, by name. Their records are exact. If the

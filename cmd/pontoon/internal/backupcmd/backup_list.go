@@ -7,13 +7,13 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/spf13/cobra"
 )
@@ -118,16 +118,10 @@ func listBackups(ctx context.Context, a *archive.Archive, limit int) (*backupTab
 	listed := refs[out.More:]
 	out.Backups = make([]backupView, len(listed))
 	errs := make([]error, len(listed))
-	free := make(chan struct{}, 16)
-	var wg sync.WaitGroup
-	for i, r := range listed {
-		free <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-free }()
-			out.Backups[i], errs[i] = viewBackup(ctx, a, r, corrupt)
-		})
-	}
-	wg.Wait()
+	const readsAtOnce = 16
+	work := tasks.New(0)
+	defer work.Close()
+	work.Each(len(listed), readsAtOnce, func(i int) { out.Backups[i], errs[i] = viewBackup(ctx, a, listed[i], corrupt) })
 	if err := errors.Join(errs...); err != nil {
 		return nil, err
 	}

@@ -83,12 +83,9 @@ func Run(root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.
 		if queued, ok := root.ErrOrStderr().(*logqueue.Output); ok {
 			_ = queued.Sync() // there is nowhere else to report to
 		}
-		var (
-			usage *UsageError
-			exit  *ExitError
-		)
+		var exit *ExitError
 		switch {
-		case errors.As(err, &usage):
+		case errors.As(err, new(*UsageError)):
 			return 2
 		case errors.As(err, &exit):
 			return exit.Code

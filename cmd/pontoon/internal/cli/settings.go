@@ -21,7 +21,7 @@ import (
 // role, they are only those about placement and quotas.
 func (a *Conn) SettingValues(ctx context.Context) (map[string][]byte, error) {
 	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
-	return valuesOf(resp), err
+	return ValuesOf(resp), err
 }
 
 // AllSettingValues is SettingValues for a caller that must not mistake a hidden setting for an absent one.
@@ -30,10 +30,11 @@ func (a *Conn) AllSettingValues(ctx context.Context) (map[string][]byte, error) 
 	if resp.GetPartial() {
 		return nil, rpctypes.ErrGRPCPermissionDenied
 	}
-	return valuesOf(resp), err
+	return ValuesOf(resp), err
 }
 
-func valuesOf(resp *pontoonpb.SettingsResponse) map[string][]byte {
+// ValuesOf returns the settings of a response by name.
+func ValuesOf(resp *pontoonpb.SettingsResponse) map[string][]byte {
 	values := map[string][]byte{}
 	for _, s := range resp.GetSettings() {
 		values[s.Name] = s.Value

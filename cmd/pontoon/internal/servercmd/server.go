@@ -90,17 +90,11 @@ func (o *serverOptions) usage(w io.Writer, c *cobra.Command) error {
 	return nil
 }
 
-// printWords fills lines with words.
+// printWords fills indented lines with words.
 func printWords(w io.Writer, words []string, width int) {
-	line := " "
-	for _, n := range words {
-		if len(line)+len(n) > width {
-			fmt.Fprintln(w, line)
-			line = " "
-		}
-		line += " " + n
+	for _, line := range term.Wrap(strings.Join(words, " "), width-1) {
+		fmt.Fprintln(w, "  "+line)
 	}
-	fmt.Fprintln(w, line)
 }
 
 // runServer runs a node until the node fails or a signal ends the context.
