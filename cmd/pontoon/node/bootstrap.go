@@ -8,46 +8,11 @@ import (
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
-	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
 
-// BootstrapNode is one node of a new cluster.
-type BootstrapNode struct {
-	ID       ids.NodeID
-	Name     string
-	PeerURLs []string // sorted
-	// DiskID is 0, because the nodes of a new cluster have not registered yet.
-	DiskID uint64 `json:",omitempty"`
-}
-
-// Bootstrap describes a new cluster. Every node computes the same one from the same configuration, without contacting
-// the others. Nodes that were started with different values reject each other's connections.
-type Bootstrap struct {
-	ClusterID uint64
-	Self      ids.NodeID
-	Nodes     []BootstrapNode   // in order of name
-	Ranges    []*ids.Descriptor // in order of ID: placement, system, then the user ranges in key order
-}
-
-// NewBootstrap computes the description of a new cluster from a validated configuration.
-func NewBootstrap(c *Config) (*Bootstrap, error) {
-	p, err := c.plan(nil)
-	if err != nil {
-		return nil, err
-	}
-	b := &Bootstrap{ClusterID: p.ClusterID, Self: p.Self, Ranges: p.Ranges}
-	for _, m := range p.Nodes {
-		b.Nodes = append(b.Nodes, BootstrapNode(m))
-	}
-	return b, nil
-}
-
-// Local returns the initial states of this node's replicas. placement is nil if it has no replica of the placement group.
-func (b *Bootstrap) Local() (placement *storage.RangeState, ranges []storage.RangeState) {
-	return (&bootstrap.Plan{Self: b.Self, Ranges: b.Ranges}).Local()
-}
+// NewBootstrap describes a new cluster, from a validated configuration.
+func NewBootstrap(c *Config) (*bootstrap.Plan, error) { return c.plan(nil) }
 
 // plan computes the new cluster. h is nil if it starts empty.
 func (c *Config) plan(h *bootstrap.History) (*bootstrap.Plan, error) {

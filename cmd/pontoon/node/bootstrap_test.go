@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -35,7 +36,7 @@ func cluster(t *testing.T, n, self int, splits ...string) *Config {
 	return &c
 }
 
-func mustBootstrap(t *testing.T, c *Config) *Bootstrap {
+func mustBootstrap(t *testing.T, c *Config) *bootstrap.Plan {
 	t.Helper()
 	b, err := NewBootstrap(c)
 	if err != nil {
