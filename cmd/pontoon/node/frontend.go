@@ -355,20 +355,8 @@ func (f *frontend) start() (err error) {
 	if c.Headless {
 		return nil
 	}
-	if len(c.ClientListeners) == 0 {
-		if c.ClientListeners, err = Listen("listen-client-urls", c.ListenClientURLs, c.GRPC); err != nil {
-			return err
-		}
-	}
-	if len(c.HTTPListeners) == 0 {
-		if c.HTTPListeners, err = Listen("listen-client-http-urls", c.ListenHTTPURLs, c.GRPC); err != nil {
-			return err
-		}
-	}
-	if len(c.MetricsListeners) == 0 {
-		if c.MetricsListeners, err = Listen("listen-metrics-urls", c.ListenMetricsURLs, c.GRPC); err != nil {
-			return err
-		}
+	if err := c.openClientListeners(); err != nil {
+		return err
 	}
 	f.server, err = f.newServer()
 	if err != nil {

@@ -63,6 +63,35 @@ func Listen(flag string, urls []url.URL, opts GRPC) (out []net.Listener, err err
 	return out, nil
 }
 
+// OpenListeners opens the listeners that the configuration lacks. After an error, some of them may be open.
+func (c *Config) OpenListeners() error {
+	if err := c.openPeerListeners(); err != nil {
+		return err
+	}
+	return c.openClientListeners()
+}
+
+func (c *Config) openPeerListeners() error {
+	return c.listenOnce(&c.PeerListeners, "listen-peer-urls", c.ListenPeerURLs)
+}
+
+func (c *Config) openClientListeners() error {
+	if err := c.listenOnce(&c.ClientListeners, "listen-client-urls", c.ListenClientURLs); err != nil {
+		return err
+	}
+	if err := c.listenOnce(&c.HTTPListeners, "listen-client-http-urls", c.ListenHTTPURLs); err != nil {
+		return err
+	}
+	return c.listenOnce(&c.MetricsListeners, "listen-metrics-urls", c.ListenMetricsURLs)
+}
+
+func (c *Config) listenOnce(listeners *[]net.Listener, flag string, urls []url.URL) (err error) {
+	if len(*listeners) == 0 {
+		*listeners, err = Listen(flag, urls, c.GRPC)
+	}
+	return err
+}
+
 // removeStale removes the socket file of a dead process, which would keep the address in use forever.
 func removeStale(file string) {
 	if info, err := os.Lstat(file); err != nil || info.Mode()&os.ModeSocket == 0 {

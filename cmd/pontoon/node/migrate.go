@@ -100,10 +100,8 @@ func (c *Config) joinMembers(others []*pontoonpb.EtcdMember) {
 // lendPeerPort returns the peer listener for use before the transport starts, with the transport's TLS checks.
 func lendPeerPort(n *Node) (_ net.Listener, _ credentials.TransportCredentials, err error) {
 	c := &n.cfg
-	if len(c.PeerListeners) == 0 {
-		if c.PeerListeners, err = Listen("listen-peer-urls", c.ListenPeerURLs, c.GRPC); err != nil {
-			return nil, nil, err
-		}
+	if err := c.openPeerListeners(); err != nil {
+		return nil, nil, err
 	}
 	lent := make([]net.Listener, len(c.PeerListeners))
 	for i, l := range c.PeerListeners {

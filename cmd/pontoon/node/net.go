@@ -24,12 +24,8 @@ import (
 // newGRPCTransport creates the default transport, on the peer listeners.
 func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	c := &n.cfg
-	if len(c.PeerListeners) == 0 {
-		ls, err := Listen("listen-peer-urls", c.ListenPeerURLs, c.GRPC)
-		if err != nil {
-			return nil, err
-		}
-		c.PeerListeners = ls
+	if err := c.openPeerListeners(); err != nil {
+		return nil, err
 	}
 	_, peers := listener.ConnLimits()
 	cfg := grpcnet.Config{

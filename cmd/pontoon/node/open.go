@@ -100,7 +100,9 @@ func (n *Node) openFirst(e *engines) error {
 		if err := c.checkBootstrapping(); err != nil {
 			return err
 		}
-		c.advertiseOwnEntry()
+		if c.joinsAsListed() {
+			c.AdvertiseOwnEntry()
+		}
 		urls = urlStrings(c.AdvertisePeerURLs)
 	}
 	if err := e.openPlacement(); err != nil {

@@ -98,11 +98,7 @@ func (c *Config) advertises(urls []string, resolve lookup) error {
 	if len(urls) != len(c.AdvertisePeerURLs) {
 		return errors.New("the number of URLs differs")
 	}
-	parent := c.Context
-	if parent == nil {
-		parent = context.Background()
-	}
-	ctx, cancel := context.WithTimeout(parent, resolveTimeout)
+	ctx, cancel := context.WithTimeout(c.context(), resolveTimeout)
 	defer cancel()
 	rest := slices.Clone(c.AdvertisePeerURLs)
 	for _, s := range urls {
@@ -174,16 +170,16 @@ func (c *Config) joinsAsListed() bool {
 	return c.InitialClusterState == ClusterExisting && slices.Equal(c.AdvertisePeerURLs, Default().AdvertisePeerURLs)
 }
 
-// advertiseOwnEntry takes the peer URLs of such a node from --initial-cluster. It is only for the first start, because
-// the member may have another address later.
-func (c *Config) advertiseOwnEntry() {
+// AdvertiseOwnEntry takes the node's peer URLs from --initial-cluster, if that lists it. It is only for the first start,
+// because the member may have another address later.
+func (c *Config) AdvertiseOwnEntry() {
 	i := slices.IndexFunc(c.InitialCluster, func(m Member) bool { return m.Name == c.Name })
-	if i < 0 || !c.joinsAsListed() {
+	if i < 0 {
 		return
 	}
 	c.AdvertisePeerURLs = nil
 	for _, s := range c.InitialCluster[i].PeerURLs {
-		if u, err := url.Parse(s); err == nil { // checkCluster has rejected any other
+		if u, err := url.Parse(s); err == nil { // checkCluster rejects any other
 			c.AdvertisePeerURLs = append(c.AdvertisePeerURLs, *u)
 		}
 	}

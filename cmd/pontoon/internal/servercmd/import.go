@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -163,25 +162,6 @@ func (o *serverOptions) importOffline(cmd *cobra.Command, source string, past pa
 		p = bar
 	}
 	return runImport(cmd.Context(), o, cmd.OutOrStdout(), report, func(s cli.Stage) { p.Tell(s) }, end)
-}
-
-// advertiseOwnEntry takes this node's peer URLs from --initial-cluster. An import does not need to listen on
-// them.
-func (o *serverOptions) advertiseOwnEntry() {
-	if !o.imports.offline || o.flags.Changed("initial-advertise-peer-urls") {
-		return
-	}
-	for _, m := range o.cfg.InitialCluster {
-		if m.Name != o.cfg.Name {
-			continue
-		}
-		o.cfg.AdvertisePeerURLs = nil
-		for _, s := range m.PeerURLs {
-			if u, err := url.Parse(s); err == nil { // otherwise the configuration is refused
-				o.cfg.AdvertisePeerURLs = append(o.cfg.AdvertisePeerURLs, *u)
-			}
-		}
-	}
 }
 
 // runImport imports the file, and prints what it has and what was not taken over. tell gets the progress, and

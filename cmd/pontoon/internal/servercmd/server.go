@@ -157,7 +157,9 @@ func runNode(ctx context.Context, o *serverOptions, log *processLog) (err error)
 	reg := node.NewRegistry(cli.FullVersion())
 	cfg.Registerer, cfg.Gatherer = reg, reg
 	cfg.Context, cfg.Version, cfg.WaitWhenFenced = ctx, cli.FullVersion(), true
-	if err := openListeners(&cfg); err != nil {
+	// All ports are opened before anything is written. So a start that fails because a port is in use leaves nothing behind.
+	if err := cfg.OpenListeners(); err != nil {
+		closeAll(&cfg)
 		return err
 	}
 	lg.Info("starting a node", zap.String("pontoon-version", cli.FullVersion()), zap.String("name", cfg.Name),
@@ -279,27 +281,6 @@ func tellSystemd(lg *zap.Logger, state string) {
 	if _, err := daemon.SdNotify(false, state); err != nil {
 		lg.Warn("failed to notify systemd", zap.String("state", state), zap.Error(err))
 	}
-}
-
-// openListeners opens all ports before anything is written. So a start that fails because a port is in use
-// leaves nothing behind.
-func openListeners(cfg *node.Config) (err error) {
-	defer func() {
-		if err != nil {
-			closeAll(cfg)
-		}
-	}()
-	if cfg.PeerListeners, err = node.Listen("listen-peer-urls", cfg.ListenPeerURLs, cfg.GRPC); err != nil {
-		return err
-	}
-	if cfg.ClientListeners, err = node.Listen("listen-client-urls", cfg.ListenClientURLs, cfg.GRPC); err != nil {
-		return err
-	}
-	if cfg.HTTPListeners, err = node.Listen("listen-client-http-urls", cfg.ListenHTTPURLs, cfg.GRPC); err != nil {
-		return err
-	}
-	cfg.MetricsListeners, err = node.Listen("listen-metrics-urls", cfg.ListenMetricsURLs, cfg.GRPC)
-	return err
 }
 
 func closeAll(cfg *node.Config) {

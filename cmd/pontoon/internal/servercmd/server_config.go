@@ -306,7 +306,9 @@ func (o *serverOptions) finish(fromFile bool) (err error) {
 	} else if len(c.Join) == 0 && c.DiscoverySRV == "" {
 		c.SetInitialClusterFromSelf()
 	}
-	o.advertiseOwnEntry()
+	if o.imports.offline && !o.flags.Changed("initial-advertise-peer-urls") { // an import does not listen on them
+		c.AdvertiseOwnEntry()
+	}
 	if err := o.finishTLS(); err != nil {
 		return err
 	}
