@@ -85,7 +85,7 @@ func member(m placement.NodeInfo) api.Member {
 
 func (c clusterView) AddMember(ctx context.Context, peerURLs []string, learner bool) (api.Member, error) {
 	if learner {
-		m, err := c.n.AddLearner(ctx, peerURLs)
+		m, err := c.n.members.AddLearner(ctx, peerURLs)
 		return member(m), err
 	}
 	m, err := c.n.AddMember(ctx, "", peerURLs)

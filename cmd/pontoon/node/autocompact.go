@@ -54,9 +54,6 @@ func ParseAutoCompaction(mode, retention string) (a AutoCompaction, err error) {
 	return a, nil
 }
 
-// Enabled reports whether these flags turn automatic compaction on.
-func (a AutoCompaction) Enabled() bool { return a.Period > 0 || a.Revisions > 0 }
-
 func (a AutoCompaction) policy() setting.RetentionPolicy {
 	return setting.RetentionPolicy{Period: a.Period, Revisions: a.Revisions}
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/internal/revision/decider"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
@@ -364,8 +365,8 @@ func (f *frontend) start() (err error) {
 	}
 	clients, _ := listener.ConnLimits()
 	limit := listener.NewLimit(clients, f.n.log)
-	watchConnections(f.n, limit)
-	watchPausedClients(f.n, f.server)
+	f.n.problems.WatchError(limit.Rejections.Err, problem.ConnectionsExhausted, "new client connections are being closed")
+	f.n.problems.WatchError(f.server.SparedWatch, problem.MemoryPaused, "clients are waiting for the memory of a paused watch")
 	for _, l := range c.ClientListeners {
 		if both, ok := l.(*Listener); ok && both.Both {
 			f.serve(l, func(l net.Listener) error { return f.server.ServeBoth(limit.On(l, 0)) })

@@ -23,11 +23,6 @@ func newMembers(n *Node) *membership.Manager {
 	})
 }
 
-// AddLearner enters a future node that gets data, but no vote until PromoteMember.
-func (n *Node) AddLearner(ctx context.Context, peerURLs []string) (placement.NodeInfo, error) {
-	return n.members.AddLearner(ctx, peerURLs)
-}
-
 // PromoteMember makes a learner a voting member if it is in sync, and returns when the ranges have the voters
 // that this implies. If the context ends earlier, the promotion continues, and a retry waits for the rest.
 func (n *Node) PromoteMember(ctx context.Context, id ids.NodeID) error {

@@ -243,7 +243,7 @@ func (n *Node) handleRaft(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 			rest = append(rest, m)
 		}
 	}
-	if len(system) > 0 && n.placementGroups != nil {
+	if len(system) > 0 {
 		n.placementGroups.HandleRaft(from, system)
 	}
 	if len(rest) > 0 {
@@ -259,10 +259,7 @@ func (n *Node) handleSnapshot(from ids.NodeID, payload []byte, reply func([]byte
 		return
 	}
 	if multiraft.SnapshotRange(payload) == ids.PlacementRange {
-		if h = n.placementGroups; h == nil {
-			reply(nil, &ids.WrongRangeError{Range: ids.PlacementRange})
-			return
-		}
+		h = n.placementGroups
 	}
 	h.HandleSnapshot(from, payload, func(response []byte, err error) {
 		if err != nil {
@@ -519,11 +516,8 @@ func (n *Node) campaignsAtStart(d *ids.Descriptor) bool {
 	first := d.Replicas[0].Node
 	if n.cfg.LeaderPolicy == LeadersSpread {
 		first = d.Replicas[uint64(d.ID)%uint64(len(d.Replicas))].Node
-	}
-	if n.cfg.LeaderPolicy != LeadersSpread {
-		if _, ok := d.On(n.id.Placement[0]); ok {
-			first = n.id.Placement[0]
-		}
+	} else if _, ok := d.On(n.id.Placement[0]); ok {
+		first = n.id.Placement[0]
 	}
 	return first == n.id.Node
 }

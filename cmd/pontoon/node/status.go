@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/internal/observe/problem"
-	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -30,14 +28,6 @@ func watchProblems(n *Node) {
 	}
 	n.warnUnsafeTLS()
 	n.spawn(func(ctx context.Context) { n.trust.Run(ctx, &n.problems) })
-}
-
-func watchConnections(n *Node, limit *listener.Limit) {
-	n.problems.WatchError(limit.Rejections.Err, problem.ConnectionsExhausted, "new client connections are being closed")
-}
-
-func watchPausedClients(n *Node, s *api.Server) {
-	n.problems.WatchError(s.SparedWatch, problem.MemoryPaused, "clients are waiting for the memory of a paused watch")
 }
 
 func watchStalls(n *Node, t *grpcnet.Transport) {
