@@ -52,7 +52,7 @@ records up to 1,000 changes, and eight per range. For those of one range, use po
 			if since != "" {
 				t, err := cli.ParseMoment(since, time.Now())
 				if err != nil {
-					return &cli.UsageError{Err: fmt.Errorf("--since: %w", err)}
+					return cli.Usagef("--since: %w", err)
 				}
 				q.HistorySinceUnixMs = t.UnixMilli()
 			}
@@ -369,7 +369,7 @@ func newBalanceSettingsCommand() *cobra.Command {
 			for _, change := range set {
 				name, value, ok := strings.Cut(change, "=")
 				if !ok {
-					return &cli.UsageError{Err: fmt.Errorf("invalid setting %q: expected NAME=VALUE", change)}
+					return cli.Usagef("invalid setting %q: expected NAME=VALUE", change)
 				}
 				req.Settings[name] = value
 			}

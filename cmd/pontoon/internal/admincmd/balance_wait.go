@@ -31,7 +31,7 @@ The exit code is 3 if the timeout expires first, or if nothing moves while a sch
 		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if timeout <= 0 {
-				return &cli.UsageError{Err: fmt.Errorf("invalid --timeout %v: expected a positive duration", timeout)}
+				return cli.Usagef("invalid --timeout %v: expected a positive duration", timeout)
 			}
 			wait := restWait{began: time.Now(), timeout: timeout}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {

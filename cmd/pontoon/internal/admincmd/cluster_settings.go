@@ -3,7 +3,6 @@ package admincmd
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -54,11 +53,9 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		name, value, ok := strings.Cut(change, "=")
 		switch {
 		case !ok || name == "":
-			return &cli.UsageError{Err: fmt.Errorf("invalid setting %q: expected NAME=VALUE", change)}
+			return cli.Usagef("invalid setting %q: expected NAME=VALUE", change)
 		case name == setting.Balance:
-			return &cli.UsageError{
-				Err: errors.New("use pontoon balance settings to change individual rebalancing settings"),
-			}
+			return cli.Usagef("use pontoon balance settings to change individual rebalancing settings")
 		case rule.IsChange(name):
 			rules = append(rules, &pontoonpb.SettingRecord{Name: name, Value: []byte(value)})
 		}

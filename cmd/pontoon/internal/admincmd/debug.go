@@ -80,7 +80,7 @@ func (o *bundleOptions) run(cmd *cobra.Command) error {
 	archive := bundle.New()
 	for _, dir := range o.dirs {
 		if err := archive.AddLeft(dir); err != nil {
-			return &cli.UsageError{Err: fmt.Errorf("--data-dir: %w", err)}
+			return cli.Usagef("--data-dir: %w", err)
 		}
 	}
 	o.Timeout = max(o.Timeout, bundleTimeout)

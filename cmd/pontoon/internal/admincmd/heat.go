@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -45,11 +44,11 @@ func newTopPrefixesCommand() *cobra.Command {
 			kind := slices.Index(heatKinds, by)
 			switch {
 			case kind < 0:
-				return &cli.UsageError{Err: fmt.Errorf("invalid --by %q: expected one of %s", by, strings.Join(heatKinds, ", "))}
+				return cli.Usagef("invalid --by %q: expected one of %s", by, strings.Join(heatKinds, ", "))
 			case since < 2*time.Minute || most < 1:
-				return &cli.UsageError{Err: errors.New("--since must be at least 2m, and --limit at least 1")}
+				return cli.Usagef("--since must be at least 2m, and --limit at least 1")
 			case depth < 0:
-				return &cli.UsageError{Err: fmt.Errorf("invalid --depth %d: expected a number of levels, or 0 for all", depth)}
+				return cli.Usagef("invalid --depth %d: expected a number of levels, or 0 for all", depth)
 			}
 			if err := tenant.Check(prefix != ""); err != nil {
 				return err

@@ -161,7 +161,7 @@ func newJobCancelCommand() *cobra.Command {
 func getJob(ctx context.Context, a *cli.Conn, arg string) (*pontoonpb.JobRecord, *pontoonpb.PlanReply, error) {
 	id, err := strconv.ParseUint(arg, 10, 64)
 	if err != nil {
-		return nil, nil, &cli.UsageError{Err: fmt.Errorf("invalid job ID %q: expected a number from pontoon job list", arg)}
+		return nil, nil, cli.Usagef("invalid job ID %q: expected a number from pontoon job list", arg)
 	}
 	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
 	if err != nil {

@@ -47,7 +47,7 @@ prefix, a tenant without users, or a user that has had a namespace needs --same-
 				args = append(args, "")
 			}
 			if len(args) != 2 || args[0] == "" {
-				return &cli.UsageError{Err: fmt.Errorf("expected a user and a prefix or --tenant, but got %q", args)}
+				return cli.Usagef("expected a user and a prefix or --tenant, but got %q", args)
 			}
 			key, err := cli.ParseKey(args[1])
 			if err != nil {

@@ -31,7 +31,7 @@ The labels survive restarts. A changed --node-labels replaces them, unless it ha
 			for _, arg := range args[1:] {
 				name, value, ok := strings.Cut(arg, "=")
 				if !ok || name == "" {
-					return &cli.UsageError{Err: fmt.Errorf("invalid label %q: expected NAME=VALUE, or NAME= to remove it", arg)}
+					return cli.Usagef("invalid label %q: expected NAME=VALUE, or NAME= to remove it", arg)
 				}
 				changes[name] = value
 			}

@@ -34,7 +34,7 @@ expires, the node reverts to its --log-level.`,
 			if len(args) == 2 {
 				r.Level, r.ForMs = args[1], dur.Milliseconds()
 				if dur < time.Second {
-					return &cli.UsageError{Err: fmt.Errorf("invalid --for %v: expected a positive duration such as 10m", dur)}
+					return cli.Usagef("invalid --for %v: expected a positive duration such as 10m", dur)
 				}
 			}
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {

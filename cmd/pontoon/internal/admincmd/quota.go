@@ -32,17 +32,13 @@ accepts no new keys. Other prefixes are not affected. For a tenant, use pontoon 
 func quotaOf(cmd *cobra.Command, args []string, user string) (quota.Quota, error) {
 	switch {
 	case len(args) > 1:
-		return quota.Quota{}, &cli.UsageError{Err: fmt.Errorf("expected one prefix, but got %q", args)}
+		return quota.Quota{}, cli.Usagef("expected one prefix, but got %q", args)
 	case len(args) == 1 && user != "", len(args) == 0 && user == "":
-		return quota.Quota{}, &cli.UsageError{
-			Err: errors.New("specify a key prefix such as /app/, a user with --for-user, or a tenant with --tenant"),
-		}
+		return quota.Quota{}, cli.Usagef("specify a key prefix such as /app/, a user with --for-user, or a tenant with --tenant")
 	case user != "":
 		return quota.Quota{User: user}, nil
 	case args[0] == "":
-		return quota.Quota{}, &cli.UsageError{
-			Err: errors.New("the prefix must not be empty; use --quota-backend-bytes to limit the whole keyspace"),
-		}
+		return quota.Quota{}, cli.Usagef("the prefix must not be empty; use --quota-backend-bytes to limit the whole keyspace")
 	}
 	return quota.Quota{Prefix: cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), args[0])}, nil
 }

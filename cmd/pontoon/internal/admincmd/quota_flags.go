@@ -1,8 +1,6 @@
 package admincmd
 
 import (
-	"fmt"
-
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/spf13/pflag"
@@ -33,7 +31,7 @@ func (f *limitFlags) parse() error {
 	}
 	size, err := cli.ParseSize(f.bytes)
 	if err != nil {
-		return &cli.UsageError{Err: fmt.Errorf("--bytes: %w", err)}
+		return cli.Usagef("--bytes: %w", err)
 	}
 	f.Bytes = int64(size)
 	return nil

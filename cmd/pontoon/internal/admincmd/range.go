@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"strconv"
@@ -105,7 +104,7 @@ func newRangeExplainCommand() *cobra.Command {
 func rangeNamed(arg string) (*pontoonpb.RangeShowRequest, error) {
 	if id, err := strconv.ParseUint(arg, 10, 64); err == nil {
 		if id == 0 {
-			return nil, &cli.UsageError{Err: errors.New("invalid range ID 0; see pontoon range list")}
+			return nil, cli.Usagef("invalid range ID 0; see pontoon range list")
 		}
 		return &pontoonpb.RangeShowRequest{RangeId: id}, nil
 	}
@@ -120,8 +119,8 @@ func rangeNamed(arg string) (*pontoonpb.RangeShowRequest, error) {
 func parseLeaseID(arg string) (int64, error) {
 	id, err := strconv.ParseInt(strings.TrimPrefix(arg, "lease:"), 16, 64)
 	if err != nil || id == 0 {
-		return 0, &cli.UsageError{Err: fmt.Errorf(
-			"invalid lease ID %q: expected a nonzero hexadecimal number up to 7fffffffffffffff, as etcdctl prints it", arg)}
+		return 0, cli.Usagef(
+			"invalid lease ID %q: expected a nonzero hexadecimal number up to 7fffffffffffffff, as etcdctl prints it", arg)
 	}
 	return id, nil
 }

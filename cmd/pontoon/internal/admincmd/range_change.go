@@ -88,7 +88,7 @@ func (p *pinFlag) register(cmd *cobra.Command) {
 
 func (p *pinFlag) seconds() (int64, error) {
 	if p.Duration != 0 && p.Duration < time.Second {
-		return 0, &cli.UsageError{Err: fmt.Errorf("invalid --pin %v: expected 0, or at least 1s", p.Duration)}
+		return 0, cli.Usagef("invalid --pin %v: expected 0, or at least 1s", p.Duration)
 	}
 	return int64(p.Duration / time.Second), nil
 }
@@ -125,7 +125,7 @@ still moves it. pontoon job list shows the pin, and pontoon job cancel releases 
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if to == "" {
-				return &cli.UsageError{Err: errors.New("--to is required: specify the node to transfer leadership to")}
+				return cli.Usagef("--to is required: specify the node to transfer leadership to")
 			}
 			seconds, err := pin.seconds()
 			if err != nil {
@@ -222,7 +222,7 @@ says so if they would undo the move. pontoon job list shows the pin, and pontoon
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if from == "" || to == "" {
-				return &cli.UsageError{Err: errors.New("--from and --to are required: specify the source and target nodes")}
+				return cli.Usagef("--from and --to are required: specify the source and target nodes")
 			}
 			seconds, err := pin.seconds()
 			if err != nil {

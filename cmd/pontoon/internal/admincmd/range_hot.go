@@ -3,7 +3,6 @@ package admincmd
 import (
 	"cmp"
 	"context"
-	"errors"
 	"io"
 	"slices"
 	"time"
@@ -33,7 +32,7 @@ pontoon range explain ID says why it has not been split automatically.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if over <= 0 || most < 1 {
-				return &cli.UsageError{Err: errors.New("--over and --limit must be positive")}
+				return cli.Usagef("--over and --limit must be positive")
 			}
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				resp, load, err := measureRates(ctx, a, &pontoonpb.RangeListRequest{}, over)

@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -47,13 +46,13 @@ group, which holds no keys. For the busiest ranges first, use pontoon top ranges
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if over < 0 {
-				return &cli.UsageError{Err: fmt.Errorf("invalid --over %v: expected a positive duration, or 0", over)}
+				return cli.Usagef("invalid --over %v: expected a positive duration, or 0", over)
 			}
 			req.Key = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), from))
 			req.RangeEnd = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), to))
 			if prefix != "" {
 				if from != "" || to != "" {
-					return &cli.UsageError{Err: errors.New("--prefix cannot be combined with --from or --to")}
+					return cli.Usagef("--prefix cannot be combined with --from or --to")
 				}
 				req.Key = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), prefix))
 				req.RangeEnd = keynames.EndOf(req.Key)

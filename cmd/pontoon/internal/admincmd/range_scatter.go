@@ -98,13 +98,13 @@ func (o *presplitOptions) run(cmd *cobra.Command, args []string) error {
 	case err != nil:
 		return err
 	case o.ranges < 2 || o.ranges > presplitMax:
-		return &cli.UsageError{Err: fmt.Errorf("invalid --ranges %d: expected 2 to %d", o.ranges, presplitMax)}
+		return cli.Usagef("invalid --ranges %d: expected 2 to %d", o.ranges, presplitMax)
 	case o.keep < time.Second:
-		return &cli.UsageError{Err: fmt.Errorf("invalid --keep %v: expected at least 1s", o.keep)}
+		return cli.Usagef("invalid --keep %v: expected at least 1s", o.keep)
 	case o.byData && cmd.Flags().Changed("alphabet"):
-		return &cli.UsageError{Err: errors.New("expected either --by-data or --alphabet")}
+		return cli.Usagef("expected either --by-data or --alphabet")
 	case cli.SplitKeys(nil, digits, o.ranges) == nil:
-		return &cli.UsageError{Err: fmt.Errorf("invalid --alphabet %q: expected a name or at least two different characters", o.alphabet)}
+		return cli.Usagef("invalid --alphabet %q: expected a name or at least two different characters", o.alphabet)
 	}
 	return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 		if err := o.tenant.Resolve(ctx, a, &prefix); err != nil {
@@ -178,7 +178,7 @@ func parseScatterPrefix(args []string) (string, error) {
 	}
 	prefix, err := cli.ParseKey(args[0])
 	if err == nil && len(prefix) == 0 {
-		err = &cli.UsageError{Err: errors.New("invalid prefix: expected at least one character")}
+		err = cli.Usagef("invalid prefix: expected at least one character")
 	}
 	return string(prefix), err
 }

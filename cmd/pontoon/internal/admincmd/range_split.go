@@ -3,7 +3,6 @@ package admincmd
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -39,11 +38,11 @@ integers, and generated ones are spread evenly from 1 to 7fffffffffffffff. Dupli
 		Args: func(cmd *cobra.Command, args []string) error {
 			switch chooses := cmd.Flags().Changed("range"); {
 			case chooses && (len(args) > 0 || lease):
-				return &cli.UsageError{Err: errors.New("--range chooses the key itself: pass either --range or keys")}
+				return cli.Usagef("--range chooses the key itself: pass either --range or keys")
 			case chooses && named == "":
-				return &cli.UsageError{Err: errors.New(`invalid --range "": expected a range ID (see pontoon range list) or a key`)}
+				return cli.Usagef(`invalid --range "": expected a range ID (see pontoon range list) or a key`)
 			case !chooses && len(args) == 0:
-				return &cli.UsageError{Err: errors.New("expected --range ID, or at least one key to split at")}
+				return cli.Usagef("expected --range ID, or at least one key to split at")
 			}
 			return nil
 		},

@@ -156,7 +156,7 @@ func newRuleRemoveCommand() *cobra.Command {
 				return err
 			}
 			if len(prefixes) == 0 && o.tenant.Name == "" {
-				return &cli.UsageError{Err: errors.New("specify the prefix of a rule, or --tenant; see pontoon rule list")}
+				return cli.Usagef("specify the prefix of a rule, or --tenant; see pontoon rule list")
 			}
 			return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				old, err := getRules(ctx, a)

@@ -37,7 +37,7 @@ file adds rules and events. The cluster is not changed.`,
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault), // files
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if output != "table" && output != "json" {
-				return &cli.UsageError{Err: fmt.Errorf("invalid --output %q: expected table or json", output)}
+				return cli.Usagef("invalid --output %q: expected table or json", output)
 			}
 			if len(args) == 0 && !live {
 				return listScenarios(cmd)

@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"strconv"
@@ -50,7 +49,7 @@ endpoints, and otherwise the commands that set such a rule. Any other endpoint w
 		Args:    cli.OneArg("a tenant"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if args[0] == "" {
-				return &cli.UsageError{Err: errors.New("expected a tenant; see pontoon tenant list")}
+				return cli.Usagef("expected a tenant; see pontoon tenant list")
 			}
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) { return showTenant(ctx, a, args[0]) })
 		},

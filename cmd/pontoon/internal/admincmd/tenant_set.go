@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 
@@ -47,7 +46,7 @@ A change takes effect within a few seconds.`,
 // limitTenant applies the flags that are set to the quotas of a tenant's prefix and users.
 func (f *limitFlags) limitTenant(ctx context.Context, a *cli.Conn, name string, dryRun bool) (*limitedTenant, error) {
 	if len(f.changed()) == 0 {
-		return nil, &cli.UsageError{Err: errors.New("specify a limit, such as --bytes 16GiB; pontoon tenant show has the current ones")}
+		return nil, cli.Usagef("specify a limit, such as --bytes 16GiB; pontoon tenant show has the current ones")
 	}
 	result, err := changeTenantQuotas(ctx, a, &pontoonpb.QuotaSetRequest{Tenant: name, Limits: f.changed(), Preview: dryRun})
 	if err == nil {
@@ -86,7 +85,7 @@ func (f *limitFlags) belowUsage(ctx context.Context, a *cli.Conn, name string, l
 
 func changeTenantQuotas(ctx context.Context, a *cli.Conn, req *pontoonpb.QuotaSetRequest) (*limitedTenant, error) {
 	if req.Tenant == "" {
-		return nil, &cli.UsageError{Err: errors.New("expected a tenant; see pontoon tenant list")}
+		return nil, cli.Usagef("expected a tenant; see pontoon tenant list")
 	}
 	resp, err := cli.Typed(ctx, a.QuotaSet, req)
 	if err != nil {

@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -40,10 +39,10 @@ With a subcommand, or if the output is not a terminal, top prints once and exits
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s := topScreen{view: slices.Index(topNames(), by), limit: topRows}
 			if s.view < 0 {
-				return &cli.UsageError{Err: fmt.Errorf("invalid --by %q: expected one of %s", by, strings.Join(topNames(), ", "))}
+				return cli.Usagef("invalid --by %q: expected one of %s", by, strings.Join(topNames(), ", "))
 			}
 			if every < 100*time.Millisecond {
-				return &cli.UsageError{Err: errors.New("invalid --every: expected at least 100ms")}
+				return cli.Usagef("invalid --every: expected at least 100ms")
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				in, out := cmd.InOrStdin(), cmd.OutOrStdout()

@@ -143,7 +143,7 @@ func (v *upgradeView) Print(w io.Writer, output string) error {
 		return cli.WriteJSON(w, v)
 	case "text":
 	default:
-		return &cli.UsageError{Err: fmt.Errorf("invalid --output %q: expected text or json", output)}
+		return cli.Usagef("invalid --output %q: expected text or json", output)
 	}
 	if len(v.Versions) > 0 {
 		fmt.Fprintf(w, "The nodes run %s.\n", v.versionText())

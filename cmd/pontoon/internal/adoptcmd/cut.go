@@ -33,10 +33,10 @@ A failed cut reopens the source, unless clients may have moved. An interrupted c
 				return &cli.UsageError{Err: err}
 			}
 			if how.Force && o.recopy {
-				return &cli.UsageError{Err: errors.New("--recopy needs the source: omit it or --force")}
+				return cli.Usagef("--recopy needs the source: omit it or --force")
 			}
 			if len(names) > 1 && o.sources.flags.String() != "" {
-				return &cli.UsageError{Err: errors.New("--from and --from-snapshot apply to one adoption: omit them to use the stored sources")}
+				return cli.Usagef("--from and --from-snapshot apply to one adoption: omit them to use the stored sources")
 			}
 			if !stopped {
 				how.Quiet = 0
@@ -151,7 +151,7 @@ func previewCut(w io.Writer, rec *adopt.Record, how adopt.CutOptions) error {
 		fmt.Fprintf(w, "%v will reject writes: in every prefix if it is an etcd, and to the adopted keys if it is a Pontoon.\n", rec.From)
 		fmt.Fprintln(w, `Clients of an etcd will see the error "corrupt cluster", although its data is intact.`)
 	case how.Quiet == 0:
-		return &cli.UsageError{Err: errors.New("the source must be stopped: pass --stop-source or --writers-stopped")}
+		return cli.Usagef("the source must be stopped: pass --stop-source or --writers-stopped")
 	}
 	if rec.BaseAtCut() != rec.Base {
 		fmt.Fprintln(w, adopt.JumpWarning(rec.BaseAtCut()))

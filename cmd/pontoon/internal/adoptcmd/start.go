@@ -42,7 +42,7 @@ The command runs until the adoption is cut, or until a snapshot is compared. To 
 				spec.As = spec.Prefix
 			}
 			if cmd.Flags().Changed("tenant") && o.tenant == "" {
-				return &cli.UsageError{Err: errors.New(`invalid --tenant "": expected a tenant's name`)}
+				return cli.Usagef(`invalid --tenant "": expected a tenant's name`)
 			}
 			if err := spec.Check(); err != nil {
 				return &cli.UsageError{Err: err}
@@ -77,7 +77,7 @@ func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn,
 	described := slices.ContainsFunc([]string{"prefix", "as", "exclude"}, cmd.Flags().Changed)
 	switch {
 	case errors.Is(err, adopt.ErrNotFound) && spec.From.String() == "":
-		return nil, &cli.UsageError{Err: errors.New("a new adoption needs --from or --from-snapshot")}
+		return nil, cli.Usagef("a new adoption needs --from or --from-snapshot")
 	case errors.Is(err, adopt.ErrNotFound):
 		p, err := o.plan(ctx, cmd, conn, a, spec)
 		if err != nil {

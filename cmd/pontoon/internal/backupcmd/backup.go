@@ -57,12 +57,12 @@ func OpenArchive(arg, identityFile string) (*archive.Archive, error) {
 	}
 	file, err := os.Open(identityFile)
 	if err != nil {
-		return nil, &cli.UsageError{Err: fmt.Errorf("--identity: %w", err)}
+		return nil, cli.Usagef("--identity: %w", err)
 	}
 	defer file.Close()
 	identities, err := archive.ParseIdentities(textfile.NewReader(file))
 	if err != nil {
-		return nil, &cli.UsageError{Err: fmt.Errorf("--identity: %s: %w", identityFile, err)}
+		return nil, cli.Usagef("--identity: %s: %w", identityFile, err)
 	}
 	return archive.Open(location, identities...)
 }
@@ -121,12 +121,12 @@ func encryptionFlags(cmd *cobra.Command, recipients *[]string, plaintext *bool) 
 func checkEncryption(cmd *cobra.Command, recipients []string, plaintext bool) error {
 	switch {
 	case len(recipients) > 0 && plaintext:
-		return &cli.UsageError{Err: errors.New("--recipient and --no-encryption are mutually exclusive")}
+		return cli.Usagef("--recipient and --no-encryption are mutually exclusive")
 	case len(recipients) == 0 && cmd.Flags().Changed("recipient"): // such as an unset shell variable
-		return &cli.UsageError{Err: errors.New("--recipient is empty: pass an age public key, or --no-encryption")}
+		return cli.Usagef("--recipient is empty: pass an age public key, or --no-encryption")
 	}
 	if _, err := archive.ParseRecipients(recipients); err != nil {
-		return &cli.UsageError{Err: fmt.Errorf("--recipient: %w", err)}
+		return cli.Usagef("--recipient: %w", err)
 	}
 	return nil
 }

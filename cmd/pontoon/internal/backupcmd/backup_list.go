@@ -240,7 +240,7 @@ least an hour later. A schedule with --keep prunes automatically.`,
 		Args:    cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("keep") {
-				return &cli.UsageError{Err: errors.New("--keep is required: specify a retention period such as 30d")}
+				return cli.Usagef("--keep is required: specify a retention period such as 30d")
 			}
 			a, err := openExisting(cmd.Context(), args[0], "")
 			if err != nil {

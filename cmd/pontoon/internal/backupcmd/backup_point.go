@@ -21,7 +21,7 @@ func FindPoint(
 	if at == "" {
 		p, err = a.Point(ctx, span, ids.Revision(revision))
 	} else if requested, err = cli.ParseMoment(at, time.Now()); err != nil {
-		err = &cli.UsageError{Err: fmt.Errorf("--at: %w", err)}
+		err = cli.Usagef("--at: %w", err)
 	} else {
 		p, err = a.PointAt(ctx, span, requested)
 	}

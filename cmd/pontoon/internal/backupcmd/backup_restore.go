@@ -99,28 +99,28 @@ func (o *restoreOptions) parseTarget(cmd *cobra.Command) (err error) {
 	inPlaceFlag := slices.IndexFunc(inPlaceFlags, cmd.Flags().Changed)
 	switch {
 	case o.usersFrom != "" && someKeys:
-		return &cli.UsageError{Err: errors.New("--users-from applies only to a file of the whole cluster: remove it")}
+		return cli.Usagef("--users-from applies only to a file of the whole cluster: remove it")
 	case o.withoutSettings && someKeys:
-		return &cli.UsageError{Err: errors.New("--without-settings applies only to a file of the whole cluster: remove it")}
+		return cli.Usagef("--without-settings applies only to a file of the whole cluster: remove it")
 	case o.output != "" && inPlaceFlag >= 0:
-		return &cli.UsageError{Err: fmt.Errorf("--%s does not apply to --out: remove it", inPlaceFlags[inPlaceFlag])}
+		return cli.Usagef("--%s does not apply to --out: remove it", inPlaceFlags[inPlaceFlag])
 	case o.output != "" && o.Deletions:
-		return &cli.UsageError{Err: errors.New("--delete applies only to --prefix without --out: remove it")}
+		return cli.Usagef("--delete applies only to --prefix without --out: remove it")
 	case o.output != "" && o.Force && !cmd.Flags().Changed("prefix") && !cmd.Flags().Changed("namespace"):
-		return &cli.UsageError{Err: errors.New("--force does not apply to --out without --prefix or --namespace: remove it")}
+		return cli.Usagef("--force does not apply to --out without --prefix or --namespace: remove it")
 	case o.output != "":
 		o.From.scope, err = parseScope(cmd)
 		return err
 	case cmd.Flags().Changed("out"): // an unset shell variable must not turn an export into a restore
-		return &cli.UsageError{Err: errors.New(`invalid --out "": expected the snapshot file to write`)}
+		return cli.Usagef(`invalid --out "": expected the snapshot file to write`)
 	case cmd.Flags().Changed("tenant"):
 		_, err = parseScope(cmd)
 		return err
 	case cmd.Flags().Changed("namespace"):
-		return &cli.UsageError{Err: errors.New("--namespace requires --out: to restore a tenant in place, use --tenant")}
+		return cli.Usagef("--namespace requires --out: to restore a tenant in place, use --tenant")
 	case !cmd.Flags().Changed("prefix"):
-		return &cli.UsageError{Err: errors.New("specify either --prefix or --tenant (restore to the running cluster) or " +
-			"--out (write a snapshot file)")}
+		return cli.Usagef("specify either --prefix or --tenant (restore to the running cluster) or " +
+			"--out (write a snapshot file)")
 	}
 	o.Prefix = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), cmd.Flags().Lookup("prefix").Value.String()))
 	return nil

@@ -3,7 +3,6 @@ package backupcmd
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -68,9 +67,9 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 	case len(args) == 0 && len(edits) == 0 && o.off && o.named.Name != "":
 		return o.change(cmd, &pontoonpb.BackupScheduleRequest{Name: o.named.Name, Remove: true})
 	case o.off && o.named.Name != "":
-		return &cli.UsageError{Err: errors.New("--off with --name takes no location and no other flags of the schedule")}
+		return cli.Usagef("--off with --name takes no location and no other flags of the schedule")
 	case len(args) == 0 && (len(edits) > 0 || o.off || o.named.Name != ""):
-		return &cli.UsageError{Err: errors.New("missing backup location; omit all flags to list the schedules")}
+		return cli.Usagef("missing backup location; omit all flags to list the schedules")
 	case len(args) == 0:
 		return o.Show(cmd, showSchedules)
 	}

@@ -49,12 +49,12 @@ func (o *Origin) Check(cmd *cobra.Command) error {
 	hasTime, hasRevision := cmd.Flags().Changed("at"), cmd.Flags().Changed(o.revisionFlag)
 	switch {
 	case hasTime && hasRevision:
-		return &cli.UsageError{Err: fmt.Errorf("--at and --%s are mutually exclusive", o.revisionFlag)}
+		return cli.Usagef("--at and --%s are mutually exclusive", o.revisionFlag)
 	case hasRevision && o.Revision < 1:
-		return &cli.UsageError{Err: fmt.Errorf("invalid --%s %d: expected a positive revision", o.revisionFlag, o.Revision)}
+		return cli.Usagef("invalid --%s %d: expected a positive revision", o.revisionFlag, o.Revision)
 	case hasTime:
 		if _, err := cli.ParseMoment(o.At, time.Now()); err != nil {
-			return &cli.UsageError{Err: fmt.Errorf("--at: %w", err)}
+			return cli.Usagef("--at: %w", err)
 		}
 	}
 	return nil

@@ -67,7 +67,7 @@ pass --rewind for such directories.`,
 
 func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 	if f.out == "" {
-		return &cli.UsageError{Err: errors.New("--out is required: specify the snapshot file to write")}
+		return cli.Usagef("--out is required: specify the snapshot file to write")
 	}
 	if _, err := os.Stat(f.out); err == nil {
 		return fmt.Errorf("%s already exists: choose another path, or remove the file", f.out)

@@ -1,7 +1,6 @@
 package backupcmd
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/backup"
@@ -16,19 +15,19 @@ import (
 func parseScope(cmd *cobra.Command) (s backup.Scope, err error) {
 	if f := cmd.Flags(); f.Changed("tenant") {
 		if f.Changed("prefix") || f.Changed("namespace") {
-			return s, &cli.UsageError{Err: errors.New("--tenant, --prefix and --namespace are mutually exclusive")}
+			return s, cli.Usagef("--tenant, --prefix and --namespace are mutually exclusive")
 		}
 		if f.Lookup("tenant").Value.String() == "" {
-			return s, &cli.UsageError{Err: errors.New(`invalid --tenant "": expected a tenant's name`)}
+			return s, cli.Usagef(`invalid --tenant "": expected a tenant's name`)
 		}
 	}
 	for _, name := range []string{"prefix", "namespace"} {
 		switch f := cmd.Flags().Lookup(name); {
 		case !f.Changed:
 		case s.Prefix != "":
-			return s, &cli.UsageError{Err: errors.New("--prefix and --namespace are mutually exclusive")}
+			return s, cli.Usagef("--prefix and --namespace are mutually exclusive")
 		case f.Value.String() == "":
-			return s, &cli.UsageError{Err: fmt.Errorf(`invalid --%s "": expected a key prefix; omit the flag to save all keys`, name)}
+			return s, cli.Usagef(`invalid --%s "": expected a key prefix; omit the flag to save all keys`, name)
 		default:
 			s = backup.Scope{Prefix: cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), f.Value.String()), Namespace: name == "namespace"}
 		}

@@ -64,7 +64,7 @@ the same FILE within ten minutes to resume.`,
 			if rate != "" {
 				n, err := cli.ParseSize(rate)
 				if err != nil {
-					return &cli.UsageError{Err: fmt.Errorf("--rate: %w", err)}
+					return cli.Usagef("--rate: %w", err)
 				}
 				o.rate = int64(n)
 			}

@@ -33,13 +33,13 @@ func NoArgs(cmd *cobra.Command, args []string) error {
 	case len(args) == 0:
 		return nil
 	case slices.Contains(Formats, args[0]):
-		return &UsageError{fmt.Errorf("%s takes no arguments; to set the output format, use -o %s", pathOf(cmd), args[0])}
+		return Usagef("%s takes no arguments; to set the output format, use -o %s", pathOf(cmd), args[0])
 	}
 	if cmd.Flags().Changed("watch") {
 		const text = "invalid -w %q: expected an interval such as 5s, or an output format (%s)"
-		return &UsageError{fmt.Errorf(text, args[0], strings.Join(Formats, ", "))}
+		return Usagef(text, args[0], strings.Join(Formats, ", "))
 	}
-	return &UsageError{fmt.Errorf("%s takes no arguments, but got %q", pathOf(cmd), args[0])}
+	return Usagef("%s takes no arguments, but got %q", pathOf(cmd), args[0])
 }
 
 // OneArg accepts exactly one argument. what names it in the error.
@@ -51,7 +51,7 @@ func OneArg(what string) cobra.PositionalArgs {
 func Expect(check cobra.PositionalArgs, what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if check(cmd, args) != nil {
-			return &UsageError{fmt.Errorf("expected %s", what)}
+			return Usagef("expected %s", what)
 		}
 		return nil
 	}

@@ -103,7 +103,7 @@ func (o *ChangeOptions) Agreed(cmd *cobra.Command) (agreed bool, _ error) {
 	case o.Yes:
 		return true, nil
 	case !term.IsTerminal(cmd.InOrStdin()):
-		return false, &UsageError{errors.New("nothing was changed: cannot prompt for confirmation without a terminal; pass --yes")}
+		return false, Usagef("nothing was changed: cannot prompt for confirmation without a terminal; pass --yes")
 	}
 	return Ask(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
 }

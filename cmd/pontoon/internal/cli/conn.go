@@ -83,7 +83,7 @@ func (o *ConnOptions) FromEnv(env map[string]string) (err error) {
 				continue
 			}
 			if serr := f.Value.Set(val); serr != nil {
-				err = &UsageError{fmt.Errorf("%s=%q: %w", key, val, serr)}
+				err = Usagef("%s=%q: %w", key, val, serr)
 			}
 			f.Changed = true
 			if f.Name == "user" || f.Name == "password" {
@@ -141,7 +141,7 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 		return cfg, err
 	}
 	if len(o.Endpoints) == 0 {
-		return cfg, &UsageError{errors.New("--endpoints is empty: specify a node's client address")}
+		return cfg, Usagef("--endpoints is empty: specify a node's client address")
 	}
 	cfg = clientv3.Config{Endpoints: o.Endpoints, Logger: zap.NewNop(), DialOptions: slices.Clone(o.DialOptions)}
 	first := o.Endpoints[0]
@@ -150,7 +150,7 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 	owner := strings.HasPrefix(first, "unix:") && strings.HasSuffix(first, node.OwnerSocketName)
 	if secure && !owner {
 		if cfg.TLS, err = ClientTLS(o.tls, o.Endpoints); err != nil {
-			return cfg, &UsageError{fmt.Errorf("failed to load --cacert, --cert or --key: %w", err)}
+			return cfg, Usagef("failed to load --cacert, --cert or --key: %w", err)
 		}
 	}
 	o.etcdctl.into(&cfg, o.Timeout)
@@ -194,7 +194,7 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 		}
 		return err
 	case err != nil:
-		return &UsageError{fmt.Errorf("--endpoints: %w", err)}
+		return Usagef("--endpoints: %w", err)
 	}
 	defer func() { _ = cli.Close() }()
 	conn := PatientConn{cli.ActiveConnection(), o.Timeout}
@@ -381,7 +381,7 @@ const quorumTimeout = 2 * time.Second
 // NodeNamed finds a node by its name, or by its id as etcdctl prints it.
 func (a *Conn) NodeNamed(ctx context.Context, arg string) (uint64, error) {
 	if arg == "" { // as from an unset variable; a member that has not started yet has that name
-		return 0, &UsageError{errors.New(`invalid node "": expected a name or an ID from pontoon node list`)}
+		return 0, Usagef(`invalid node "": expected a name or an ID from pontoon node list`)
 	}
 	limited, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"path/filepath"
@@ -40,10 +39,10 @@ func newContextAddCommand() *cobra.Command {
 		Args:    OneArg("the context's name"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !validContextName.MatchString(args[0]) {
-				return &UsageError{fmt.Errorf("invalid name %q: expected up to 63 letters, digits and any of _.@/:-", args[0])}
+				return Usagef("invalid name %q: expected up to 63 letters, digits and any of _.@/:-", args[0])
 			}
 			if cmd.Flags().Changed("context") {
-				return &UsageError{errors.New("--context does not apply here: pass the new context's --endpoints")}
+				return Usagef("--context does not apply here: pass the new context's --endpoints")
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, c *Conn) error {
 				return o.addContext(ctx, cmd.OutOrStdout(), c, args[0])

@@ -84,7 +84,7 @@ func editContexts(edit func(*contextFile) error) error {
 func (f *contextFile) find(name string) (int, error) {
 	i := slices.IndexFunc(f.Contexts, func(c namedContext) bool { return c.Name == name })
 	if i < 0 {
-		return 0, &UsageError{fmt.Errorf("context %q not found; see pontoon context list", name)}
+		return 0, Usagef("context %q not found; see pontoon context list", name)
 	}
 	return i, nil
 }
@@ -99,10 +99,10 @@ func (o *ConnOptions) namesEndpoints() bool {
 func (o *ConnOptions) useContext() error {
 	switch isNamed := o.Flags.Changed("context"); {
 	case o.namesEndpoints() && o.contextName != "":
-		return &UsageError{fmt.Errorf("context %q cannot be combined with endpoints: remove --context or PONTOON_CONTEXT, "+
-			"or else --endpoints, PONTOON_ENDPOINTS and ETCDCTL_ENDPOINTS", o.contextName)}
+		return Usagef("context %q cannot be combined with endpoints: remove --context or PONTOON_CONTEXT, "+
+			"or else --endpoints, PONTOON_ENDPOINTS and ETCDCTL_ENDPOINTS", o.contextName)
 	case isNamed && o.contextName == "":
-		return &UsageError{errors.New(`invalid --context "": expected a name from pontoon context list`)}
+		return Usagef(`invalid --context "": expected a name from pontoon context list`)
 	case o.namesEndpoints():
 		return nil
 	}

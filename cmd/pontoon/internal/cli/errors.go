@@ -53,6 +53,9 @@ func (e *UsageError) Error() string { return e.Err.Error() }
 
 func (e *UsageError) Unwrap() error { return e.Err }
 
+// Usagef is fmt.Errorf for a UsageError.
+func Usagef(format string, args ...any) error { return &UsageError{fmt.Errorf(format, args...)} }
+
 // ExitError is an error with its own exit code.
 type ExitError struct {
 	Code int
@@ -71,11 +74,11 @@ func flagError(c *cobra.Command, err error) error {
 	msg := err.Error()
 	if name, ok := strings.CutPrefix(msg, "unknown flag: --"); ok {
 		if near := nearestFlag(c, name); near != "" {
-			return &UsageError{fmt.Errorf("unknown flag --%s; did you mean --%s? (see %s --help)", name, near, c.CommandPath())}
+			return Usagef("unknown flag --%s; did you mean --%s? (see %s --help)", name, near, c.CommandPath())
 		}
-		return &UsageError{fmt.Errorf("unknown flag --%s; see %s --help", name, c.CommandPath())}
+		return Usagef("unknown flag --%s; see %s --help", name, c.CommandPath())
 	}
-	return &UsageError{fmt.Errorf("%s; see %s --help", msg, c.CommandPath())}
+	return Usagef("%s; see %s --help", msg, c.CommandPath())
 }
 
 // OneLine puts the text of an error on one line. It escapes control characters, so that they do not reach the

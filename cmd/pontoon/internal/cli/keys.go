@@ -23,7 +23,7 @@ func ParseKey(arg string) ([]byte, error) {
 		r, multibyte, tail, err := strconv.UnquoteChar(rest, '"')
 		switch {
 		case err != nil:
-			return nil, &UsageError{Err: fmt.Errorf(`invalid escape sequence in "%s"; write a backslash as \\`, arg)}
+			return nil, Usagef(`invalid escape sequence in "%s"; write a backslash as \\`, arg)
 		case multibyte:
 			key = utf8.AppendRune(key, r)
 		default:

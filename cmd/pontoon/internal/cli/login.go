@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -25,16 +24,16 @@ type Login struct {
 func (l *Login) into(cfg *clientv3.Config) error {
 	switch name, password, both := strings.Cut(l.User, ":"); {
 	case l.User == "" && l.password != "":
-		return &UsageError{errors.New("--password requires --user: it is the password with which this command logs in")}
+		return Usagef("--password requires --user: it is the password with which this command logs in")
 	case l.User == "":
 	case l.password != "": // then the name may have a colon
 		cfg.Username, cfg.Password = l.User, l.password
 	case both:
 		cfg.Username, cfg.Password = name, password
 	case !term.IsTerminal(os.Stdin):
-		return &UsageError{errors.New(
+		return Usagef(
 			"--user requires a password: use NAME:PASSWORD, or set ETCDCTL_PASSWORD",
-		)}
+		)
 	default:
 		fmt.Fprintf(os.Stderr, "Password for %s: ", l.User)
 		typed, err := xterm.ReadPassword(int(os.Stdin.Fd()))

@@ -61,7 +61,7 @@ func UnknownCommand(parent *cobra.Command, words []string) error {
 	case !etcdctl:
 		text += "; see " + parent.CommandPath() + " --help"
 	}
-	return &UsageError{fmt.Errorf("%s", text)}
+	return Usagef("%s", text)
 }
 
 // byHabit returns the commands that do what words do in another tool.

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -34,9 +33,9 @@ func (f *TenantFlag) Check(other bool) error {
 	switch {
 	case !f.cmd.Flags().Changed("tenant"):
 	case f.Name == "":
-		return &UsageError{errors.New(`invalid --tenant "": expected a name from pontoon tenant list`)}
+		return Usagef(`invalid --tenant "": expected a name from pontoon tenant list`)
 	case other:
-		return &UsageError{errors.New("--tenant cannot be combined with a key, a prefix or a user")}
+		return Usagef("--tenant cannot be combined with a key, a prefix or a user")
 	}
 	return nil
 }

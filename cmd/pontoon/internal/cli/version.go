@@ -73,5 +73,5 @@ func PrintVersion(w io.Writer, output string) error {
 		_, err := fmt.Fprintf(w, "Go Version: %s\nGo OS/Arch: %s\n", v.Go, v.Platform)
 		return err
 	}
-	return &UsageError{fmt.Errorf("invalid --output %q: expected text or json", output)}
+	return Usagef("invalid --output %q: expected text or json", output)
 }

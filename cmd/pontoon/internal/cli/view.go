@@ -86,7 +86,7 @@ func (o *ViewOptions) RegisterOutput(cmd *cobra.Command) {
 // CheckOutput returns an error if the format is invalid.
 func (o *ViewOptions) CheckOutput() error {
 	if !slices.Contains(Formats, o.output) {
-		return &UsageError{fmt.Errorf("invalid --output %q: expected one of %s", o.output, strings.Join(Formats, ", "))}
+		return Usagef("invalid --output %q: expected one of %s", o.output, strings.Join(Formats, ", "))
 	}
 	return nil
 }
@@ -102,7 +102,7 @@ func (o *ViewOptions) Show(
 		return err
 	}
 	if o.Watch < 0 {
-		return &UsageError{fmt.Errorf("invalid --watch %v: expected a positive interval", o.Watch)}
+		return Usagef("invalid --watch %v: expected a positive interval", o.Watch)
 	}
 	o.onlyShows = true
 	return o.WithConn(cmd.Context(), func(ctx context.Context, a *Conn) error {

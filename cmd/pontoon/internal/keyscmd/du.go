@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -42,10 +41,10 @@ unless --estimate takes the figures from the statistics of the ranges.`,
 				return err
 			}
 			if o.depth < 0 {
-				return &cli.UsageError{Err: fmt.Errorf("invalid --depth %d: expected 0 or more", o.depth)}
+				return cli.Usagef("invalid --depth %d: expected 0 or more", o.depth)
 			}
 			if o.estimate && o.revision != 0 {
-				return &cli.UsageError{Err: errors.New("--estimate cannot be combined with --revision: the statistics have no history")}
+				return cli.Usagef("--estimate cannot be combined with --revision: the statistics have no history")
 			}
 			return o.Show(cmd, func(ctx context.Context, c *cli.Conn) (cli.Answer, error) {
 				if err := o.resolve(ctx, c, cmd.ErrOrStderr()); err != nil {

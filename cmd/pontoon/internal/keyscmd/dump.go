@@ -66,7 +66,7 @@ JSON, so that load and jq reject it.`,
 				return err
 			}
 			if cmd.Flags().Changed("out") && o.out == "" {
-				return &cli.UsageError{Err: errors.New(`invalid --out "": expected the file to write`)}
+				return cli.Usagef(`invalid --out "": expected the file to write`)
 			}
 			o.stdout, o.stderr = cmd.OutOrStdout(), cmd.ErrOrStderr()
 			cmd.SetOut(o.stderr) // standard output has only the keys, or the summary

@@ -66,7 +66,7 @@ func (o *loadOptions) load(args []string) (err error) {
 		return err
 	}
 	if o.options.IfUnchanged && (o.renames || o.options.Overwrite) {
-		return &cli.UsageError{Err: errors.New("--if-unchanged cannot be combined with --overwrite or --rename-from: remove one")}
+		return cli.Usagef("--if-unchanged cannot be combined with --overwrite or --rename-from: remove one")
 	}
 	name, input := args[1], o.cmd.InOrStdin()
 	switch {
@@ -77,13 +77,13 @@ func (o *loadOptions) load(args []string) (err error) {
 		}
 		defer func() { _ = f.Close() }()
 		if isFile(f, o.ConflictsFile) { // a resume needs the input
-			return &cli.UsageError{Err: errors.New("--conflicts would replace the input: choose another file")}
+			return cli.Usagef("--conflicts would replace the input: choose another file")
 		}
 		input = f
 	case term.IsTerminal(input):
-		return &cli.UsageError{Err: errors.New("standard input is a terminal: pipe the keys into this command, or name a file")}
+		return cli.Usagef("standard input is a terminal: pipe the keys into this command, or name a file")
 	case !o.Yes && !o.DryRun:
-		return &cli.UsageError{Err: errors.New("cannot prompt for confirmation while the keys are on standard input: pass --yes")}
+		return cli.Usagef("cannot prompt for confirmation while the keys are on standard input: pass --yes")
 	default:
 		name = "standard input"
 	}

@@ -59,7 +59,7 @@ func (o *listOptions) parseFlags(args []string) (from []byte, err error) {
 		return nil, err
 	}
 	if len(from) > 0 && !bytes.HasPrefix(from, o.prefix) {
-		return nil, &cli.UsageError{Err: fmt.Errorf("invalid --from %q: expected a key with the prefix %q", from, o.prefix)}
+		return nil, cli.Usagef("invalid --from %q: expected a key with the prefix %q", from, o.prefix)
 	}
 	return from, checkLimit(o.limit)
 }

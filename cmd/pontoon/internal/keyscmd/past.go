@@ -2,7 +2,6 @@ package keyscmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"time"
@@ -31,7 +30,7 @@ func openPast(cmd *cobra.Command, from *backupcmd.Origin) error {
 		return err
 	}
 	if from.Location == "" {
-		return &cli.UsageError{Err: errors.New(`invalid --from "": expected a backup location`)}
+		return cli.Usagef(`invalid --from "": expected a backup location`)
 	}
 	return from.Open()
 }

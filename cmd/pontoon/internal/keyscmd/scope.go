@@ -99,7 +99,7 @@ func futureError(flag string, revision, current int64) error {
 // checkRevisionFlag rejects a revision that is set but not positive, as by a failed shell expression.
 func checkRevisionFlag(cmd *cobra.Command, flag string, revision int64) error {
 	if cmd.Flags().Changed(flag) && revision < 1 {
-		return &cli.UsageError{Err: fmt.Errorf("invalid --%s %d: expected a positive revision", flag, revision)}
+		return cli.Usagef("invalid --%s %d: expected a positive revision", flag, revision)
 	}
 	return nil
 }
@@ -168,7 +168,7 @@ const rowsMax = 10_000
 
 func checkLimit(limit int) error {
 	if limit < 1 || limit > rowsMax {
-		return &cli.UsageError{Err: fmt.Errorf("invalid --limit %d: expected 1 to %d", limit, rowsMax)}
+		return cli.Usagef("invalid --limit %d: expected 1 to %d", limit, rowsMax)
 	}
 	return nil
 }

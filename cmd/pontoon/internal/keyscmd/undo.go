@@ -3,7 +3,6 @@ package keyscmd
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
@@ -34,7 +33,7 @@ To keep the history while you investigate, raise pontoon cluster retention.
 		Args: cli.OneArg("a key prefix"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if changed := cmd.Flags().Changed; !changed("at") && !changed("to") && !changed("from") {
-				return &cli.UsageError{Err: errors.New("specify a time before the mistake with --at, or a revision with --to")}
+				return cli.Usagef("specify a time before the mistake with --at, or a revision with --to")
 			}
 			if err := cmp.Or(o.parseFlags(args), openPast(cmd, o.from)); err != nil {
 				return err

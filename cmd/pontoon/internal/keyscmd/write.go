@@ -73,7 +73,7 @@ func (w *write) parseFlags(args []string) error {
 		return err
 	}
 	if len(w.prefix) == 0 && !w.all { // an unset shell variable must not select everything
-		return &cli.UsageError{Err: errors.New("the prefix is empty: pass --all if you mean all keys")}
+		return cli.Usagef("the prefix is empty: pass --all if you mean all keys")
 	}
 	return nil
 }

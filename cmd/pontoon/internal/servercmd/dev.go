@@ -89,7 +89,7 @@ how to connect, and how to add a node. That needs no token, even with auth enabl
 
 func runDev(ctx context.Context, out io.Writer, o *devOptions) (err error) {
 	if o.nodes != 1 && o.nodes != 3 && o.nodes != 5 {
-		return &cli.UsageError{Err: fmt.Errorf("invalid --nodes %d: expected 1, 3 or 5", o.nodes)}
+		return cli.Usagef("invalid --nodes %d: expected 1, 3 or 5", o.nodes)
 	}
 	log, err := o.log.open()
 	if err != nil {

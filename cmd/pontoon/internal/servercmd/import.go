@@ -145,7 +145,7 @@ func (o *serverOptions) importOffline(cmd *cobra.Command, source string, past pa
 		fmt.Fprintln(cmd.ErrOrStderr(), w)
 	}
 	if cmd.Flags().Changed("import") && o.imports.file != source {
-		return &cli.UsageError{Err: errors.New("--import conflicts with the FILE argument: remove the flag")}
+		return cli.Usagef("--import conflicts with the FILE argument: remove the flag")
 	}
 	if o.imports.keepMembers { // the environment of a member that once joined says "existing"
 		o.cfg.InitialClusterState = node.ClusterNew

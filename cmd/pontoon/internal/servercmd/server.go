@@ -43,7 +43,7 @@ and ignored with a warning. You can also set any flag through a PONTOON_ or ETCD
     --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return &cli.UsageError{Err: fmt.Errorf("unexpected argument %q: pontoon server takes only flags", args[0])}
+				return cli.Usagef("unexpected argument %q: pontoon server takes only flags", args[0])
 			}
 			return nil
 		},
