@@ -33,20 +33,17 @@ func (c *devCluster) describe(ctx context.Context, out io.Writer, temporary bool
 	fmt.Fprintf(out, "Pontoon %s: %s, ready in %v.\n\n", cli.Version, size, took.Round(10*time.Millisecond))
 	tw := tabwriter.NewWriter(out, 0, 4, 3, ' ', 0)
 	fmt.Fprintln(tw, "NODE\tCLIENTS\tPEERS\tDATA")
-	var endpoints strings.Builder
-	for i, cfg := range c.cfgs {
+	var endpoints []string
+	for _, cfg := range c.cfgs {
 		clients := hostPorts(cfg.ClientListeners)
-		if i > 0 {
-			endpoints.WriteString(",")
-		}
-		endpoints.WriteString(clients)
+		endpoints = append(endpoints, clients)
 		fmt.Fprintf(tw, "%s\t%s\t%s\t%s\n", cfg.Name, clients, hostPorts(cfg.PeerListeners), cfg.DataDir)
 	}
 	_ = tw.Flush()
-	fmt.Fprintf(out, "\nTry it:      etcdctl --endpoints=%s put greeting hello\n", endpoints.String())
-	fmt.Fprintf(out, "Ranges:      pontoon range list --endpoints=%s\n", hostPorts(c.cfgs[0].ClientListeners))
-	fmt.Fprintf(out, "Metrics:     http://%s/metrics (per node)\n", hostPorts(c.cfgs[0].ClientListeners))
-	fmt.Fprintf(out, "Console:     http://%s/console/\n", hostPorts(c.cfgs[0].ClientListeners))
+	fmt.Fprintf(out, "\nTry it:      etcdctl --endpoints=%s put greeting hello\n", strings.Join(endpoints, ","))
+	fmt.Fprintf(out, "Ranges:      pontoon range list --endpoints=%s\n", endpoints[0])
+	fmt.Fprintf(out, "Metrics:     http://%s/metrics (per node)\n", endpoints[0])
+	fmt.Fprintf(out, "Console:     http://%s/console/\n", endpoints[0])
 	fmt.Fprintf(out, "Add a node:  %s\n", c.joinCommand(ctx))
 	if temporary {
 		fmt.Fprintf(out, "Data:        %s (removed at exit; use --data-dir to keep it)\n", c.dir)
