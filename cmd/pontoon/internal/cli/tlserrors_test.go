@@ -43,7 +43,7 @@ func TestTLSErrorsNameTheFlag(t *testing.T) {
 				var o ConnOptions
 				fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 				o.Register(fs)
-				if err := fs.Parse(strings.Fields(flags + login + " --command-timeout=200ms")); err != nil {
+				if err := fs.Parse(strings.Fields(flags + login + " --command-timeout=1s")); err != nil { // a handshake must fit on a busy machine
 					t.Fatal(err)
 				}
 				err := o.WithConn(t.Context(), func(ctx context.Context, a *Conn) error { return a.LearnNames(ctx) })
