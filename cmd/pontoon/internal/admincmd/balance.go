@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -372,9 +371,6 @@ func newBalanceSettingsCommand() *cobra.Command {
 					return cli.Usagef("invalid setting %q: expected NAME=VALUE", change)
 				}
 				req.Settings[name] = value
-			}
-			if err := o.FromEnv(cli.ReadEnviron(os.Environ())); err != nil {
-				return err
 			}
 			return changeBalance(cmd, &o, req)
 		},

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"time"
 
@@ -36,9 +35,6 @@ off keeps all history until a client compacts it. default removes the setting, s
 			}
 			if err := parseRetention(args, &req); err != nil {
 				return &cli.UsageError{Err: err}
-			}
-			if err := o.FromEnv(cli.ReadEnviron(os.Environ())); err != nil {
-				return err
 			}
 			return o.Change(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				call := func(preview bool) (*retentionChange, error) {

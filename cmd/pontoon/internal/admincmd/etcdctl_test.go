@@ -2,6 +2,7 @@ package admincmd
 
 import (
 	"context"
+	"encoding/json"
 	"net"
 	"strings"
 	"testing"
@@ -78,6 +79,19 @@ func TestEtcdctlHabits(t *testing.T) {
 				t.Errorf("%q is not in:\n%s", tc.want, got)
 			}
 		})
+	}
+}
+
+// The variable must keep a preview out of standard output, as the flag does.
+func TestFormatFromEnvironment(t *testing.T) {
+	t.Setenv("ETCDCTL_WRITE_OUT", "json")
+	addr := newFakeCluster().serve(t)
+	for _, line := range []string{"balance pause hot --yes", "balance settings movesPerNode=1 --yes"} {
+		var out, errs strings.Builder
+		code := run(append(strings.Fields(line), "--endpoints="+addr), strings.NewReader(""), &out, &errs)
+		if code != 0 || !json.Valid([]byte(out.String())) {
+			t.Errorf("pontoon %s: got exit code %d and this output, want only JSON:\n%s\n%s", line, code, &out, &errs)
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
@@ -77,6 +78,9 @@ func (o *Outcome) PrintEffects(w io.Writer) {
 // Change runs a command that may prompt, and writes its result. If that is for a program, the preview and the prompt go to
 // standard error.
 func (o *ChangeOptions) Change(cmd *cobra.Command, run func(context.Context, *Conn) (Answer, error)) error {
+	if err := o.FromEnv(ReadEnviron(os.Environ())); err != nil { // it may choose the format
+		return err
+	}
 	if err := o.CheckOutput(); err != nil {
 		return err
 	}
