@@ -51,7 +51,7 @@ func (a *Archive) locate(ctx context.Context, o *Options) (p *position, err erro
 	before := &p.evidence.predecessor
 	switch {
 	case signed == nil:
-	case signed.Cluster != cluster, p.evidence.foreign(signed) && !before.wrote(signed):
+	case signed.Cluster != cluster, p.evidence.foreign(signed):
 		return nil, &NotOursError{Owner: signed.Cluster, Cluster: cluster}
 	case before.outran(signed) && !o.Supersede:
 		return nil, &NewerError{Revision: signed.Revision}

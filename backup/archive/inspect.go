@@ -4,12 +4,11 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 )
 
-// CheckOwner predicts whether a cluster with the given settings may write to the archive, and writes nothing.
+// CheckOwner predicts whether a cluster with the given disks and settings may write to the archive, and writes nothing.
 // It returns a *NotOursError if it may not. Any other error leaves the question open.
-func (a *Archive) CheckOwner(ctx context.Context, clusterID uint64, settings map[string][]byte) error {
+func (a *Archive) CheckOwner(ctx context.Context, clusterID uint64, disks []uint64, settings map[string][]byte) error {
 	cluster := ClusterName(clusterID)
 	var o owner
 	switch err := a.getJSON(ctx, ownerName, &o); {
@@ -26,19 +25,17 @@ func (a *Archive) CheckOwner(ctx context.Context, clusterID uint64, settings map
 	if err != nil {
 		return err
 	}
-	if m.Cluster != cluster {
+	e, err := newEvidence(disks, settings)
+	if err != nil {
+		return err
+	}
+	if m.Cluster != cluster || e.foreign(m) {
 		return &NotOursError{Owner: m.Cluster, Cluster: cluster}
 	}
-	if before := readPredecessor(settings); before.wrote(m) {
-		return nil
+	if m.legacy() {
+		return errors.New("an earlier release wrote the newest backup, which may be that of another cluster with the same ID")
 	}
-	for name, tokens := range settings {
-		if strings.HasPrefix(name, tokenSettingPrefix) && slices.Contains(strings.Fields(string(tokens)), m.Token) {
-			return nil
-		}
-	}
-	return errors.New("the cluster has no record of the newest backup, " +
-		"which may be that of another cluster with the same ID")
+	return nil
 }
 
 // Dependents reports for each of refs whether it builds on a missing backup or on one of damaged, directly or

@@ -56,20 +56,24 @@ func TestRecoveryFromCorruption(t *testing.T) {
 func TestCheckOwner(t *testing.T) {
 	c, a := inMemory()
 	id := c.options().ClusterID
-	if err := a.CheckOwner(t.Context(), id+1, nil); err != nil {
+	ownDisks, otherDisks := []uint64{c.disk}, []uint64{c.disk + 1}
+	if err := a.CheckOwner(t.Context(), id+1, ownDisks, nil); err != nil {
 		t.Errorf("an empty location: %v", err)
 	}
 	c.write(1)
 	settings := map[string][]byte{tokenSettingPrefix + "x": []byte("other " + save(t, a, c.options()).Token)}
 	for range 2 {
-		if err := a.CheckOwner(t.Context(), id, settings); err != nil {
-			t.Errorf("the owner: %v", err)
+		if err := a.CheckOwner(t.Context(), id, otherDisks, settings); err != nil {
+			t.Errorf("a cluster with the record of the backup: %v", err)
 		}
-		if err := a.CheckOwner(t.Context(), id+1, nil); !errors.As(err, new(*NotOursError)) {
+		if err := a.CheckOwner(t.Context(), id+1, ownDisks, nil); !errors.As(err, new(*NotOursError)) {
 			t.Errorf("another cluster: %v", err)
 		}
-		if err := a.CheckOwner(t.Context(), id, nil); err == nil || errors.As(err, new(*NotOursError)) {
-			t.Errorf("the same ID without a record must be left open: %v", err)
+		if err := a.CheckOwner(t.Context(), id, ownDisks, nil); err != nil {
+			t.Errorf("the owner after a rollback, without the record: %v", err)
+		}
+		if err := a.CheckOwner(t.Context(), id, otherDisks, nil); !errors.As(err, new(*NotOursError)) {
+			t.Errorf("a restored cluster with the same ID: %v", err)
 		}
 		remove(t, a, ownerName)
 	}

@@ -53,9 +53,19 @@ func readEvidence(ctx context.Context, o *Options) (*evidence, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to read the cluster's settings: %w", err)
 	}
+	e, err := newEvidence(disks, settings)
+	if err != nil {
+		return nil, err
+	}
+	e.witness = o.Witness
+	e.setting = tokenSettingPrefix + shortHash(o.Location)
+	return e, nil
+}
+
+// newEvidence returns evidence that can judge manifests, but record nothing.
+func newEvidence(disks []uint64, settings map[string][]byte) (*evidence, error) {
 	e := &evidence{
-		witness: o.Witness, setting: tokenSettingPrefix + shortHash(o.Location), tokens: map[string][]string{},
-		origins: originsOf(disks), predecessor: readPredecessor(settings), secret: settings[SecretSetting],
+		origins: originsOf(disks), tokens: map[string][]string{}, predecessor: readPredecessor(settings), secret: settings[SecretSetting],
 	}
 	if len(e.origins) == 0 {
 		return nil, errors.New("no node has registered with the cluster yet: retry in a few seconds")
@@ -100,9 +110,10 @@ func (e *evidence) has(token string) bool {
 	return false
 }
 
-// foreign reports whether another cluster wrote a manifest.
+// foreign reports whether another cluster wrote a manifest. The cluster that this one was forced from does not count as another.
 func (e *evidence) foreign(m *Manifest) bool {
-	return m.Origin != "" && !slices.Contains(e.origins, m.Origin) && !e.has(m.Token)
+	unknownOrigin := m.Origin != "" && !slices.Contains(e.origins, m.Origin)
+	return unknownOrigin && !e.has(m.Token) && !e.predecessor.wrote(m)
 }
 
 // record stores the token of a new backup. That of the newest backup, tip, stays however many attempts fail;

@@ -213,7 +213,7 @@ func (w *Writer) Write(
 }
 
 // CheckOwner returns an error unless this cluster may take over the backups at a location.
-func (w *Writer) CheckOwner(ctx context.Context, location string, settings map[string][]byte) error {
+func (w *Writer) CheckOwner(ctx context.Context, location string, disks []uint64, settings map[string][]byte) error {
 	if filepath.IsAbs(location) && w.cfg.Archive == nil { // an empty prefix of a bucket is unused, but a directory may be unmounted
 		if ok, err := backupstore.Exists(ctx, location); !ok {
 			return cmp.Or(err, fmt.Errorf("it does not exist on %s", w.cfg.Name))
@@ -223,5 +223,5 @@ func (w *Writer) CheckOwner(ctx context.Context, location string, settings map[s
 	if err != nil {
 		return err
 	}
-	return to.CheckOwner(ctx, w.cfg.ClusterID, settings)
+	return to.CheckOwner(ctx, w.cfg.ClusterID, disks, settings)
 }

@@ -15,7 +15,11 @@ func (f *frontend) newRecords() *records.Service {
 			return f.services.Tenants().TenantList(ctx, r)
 		},
 		CheckOwner: func(ctx context.Context, location string, settings map[string][]byte) error {
-			return f.pieces.writer.CheckOwner(ctx, location, settings)
+			disks, err := backupWitness{f.n.client}.Disks(ctx)
+			if err != nil {
+				return err
+			}
+			return f.pieces.writer.CheckOwner(ctx, location, disks, settings)
 		},
 	}
 }
