@@ -45,7 +45,7 @@ func capacity(o *options) ([]*figure, error) {
 type capacityRun struct {
 	*turn
 	keys    int
-	clients *capacityClients
+	callers *capacityClients
 	backups string
 	steps   []capacityStep
 }
@@ -62,15 +62,15 @@ func measureCapacity(sheet *sheet, keys int) []capacityStep {
 	c := must(o.launch("capacity", "pontoon", o.nodes, flags))
 	r := &capacityRun{keys: keys, backups: filepath.Join(o.dir, "backups")}
 	r.turn = &turn{bench: &bench{cluster: c, o: o, store: "pontoon", ctx: context.Background()}, sheet: sheet}
-	r.clients = &capacityClients{run: r}
+	r.callers = &capacityClients{run: r}
 	r.command("balance", "settings", "freeMin=0.001", "--yes") // the nodes share one disk, which the run may fill
 	defer func() { check(os.RemoveAll(r.backups)) }()
 
 	r.loadKeys()
 	r.settle("after the load")
 	var undisturbed latencies
-	r.clients.during(&undisturbed, func() { time.Sleep(10 * time.Second) })
-	r.clients.show("without an operation", &undisturbed)
+	r.callers.during(&undisturbed, func() { time.Sleep(10 * time.Second) })
+	r.callers.show("without an operation", &undisturbed)
 	r.step("restart", r.restartNode)
 	r.step("replacement of a node", r.replaceNode)
 	r.settle("after the replacement")
@@ -95,9 +95,9 @@ func (r *capacityRun) name(figure string) string { return fmt.Sprintf("%d keys, 
 // step reports the duration of an operation, with the latency of clients and the memory of the nodes meanwhile.
 func (r *capacityRun) step(name string, operate func()) {
 	var observed latencies
-	seconds := timed(func() { r.clients.during(&observed, operate) }) / 1000
+	seconds := timed(func() { r.callers.during(&observed, operate) }) / 1000
 	r.showStep(name, seconds)
-	r.clients.show(name, &observed)
+	r.callers.show(name, &observed)
 }
 
 func (r *capacityRun) showStep(name string, seconds float64) {
@@ -136,14 +136,14 @@ func (r *capacityRun) loadKeys() {
 		first, end := part*r.keys/capacityParts, (part+1)*r.keys/capacityParts
 		keys := keySet{root: capacityRoot, size: end - first}
 		file := loader.writeKeys(keys.size, func(i int) string { return r.key(first + i) })
-		r.clients.during(&observed, func() {
+		r.callers.during(&observed, func() {
 			elapsed += loader.runCommand(keys, "load", "Created", file, "--yes").elapsed
 		})
 		check(os.Remove(file))
-		r.clients.loaded = end
+		r.callers.loaded = end
 	}
 	r.showStep("load", elapsed.Seconds())
-	r.clients.show("load", &observed)
+	r.callers.show("load", &observed)
 }
 
 // restartNode kills the last node, which the clients do not use, and waits until it is ready again.
@@ -156,15 +156,18 @@ func (r *capacityRun) restartNode() {
 
 // replaceNode loses the last node with its disk, adds another, and waits until every range has all its replicas again.
 func (r *capacityRun) replaceNode() {
-	lost := r.Nodes[r.o.nodes-1]
-	lostID := must(r.client(r.o.nodes-1).Status(r.ctx, lost.Client)).Header.MemberId
+	last := r.o.nodes - 1
+	lost := r.Nodes[last]
+	lostID := must(r.client(last).Status(r.ctx, lost.Client)).Header.MemberId
 	check(lost.Kill())
 	check(os.RemoveAll(lost.Dir))
-	check(must(r.Join()).WaitReady(r.ctx))
 	// The command refuses until the cluster has noticed the failure.
 	r.retry("remove the lost node", func(context.Context) error {
 		return r.tryCommand("node", "decommission", lost.Name, "--lost", "--yes", "--no-wait")
 	})
+	check(must(r.Join()).WaitReady(r.ctx))
+	check(r.clients[last].Close())
+	r.clients[last] = r.dial(len(r.Nodes) - 1)
 	for end := time.Now().Add(capacityPatience); !r.isReplicatedWithout(lostID); time.Sleep(time.Second) {
 		if time.Now().After(end) {
 			abort(fmt.Errorf("the ranges are not repaired after %v", capacityPatience))
