@@ -141,6 +141,10 @@ func (l *level) directoryOf(key []byte) []byte {
 func (s *Service) measure(ctx context.Context, prefix []byte, resp *pontoonpb.KeysResponse) {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
+	// A listing skips most ranges, so their cached routes may be stale. If the lookup fails, those may still be right.
+	if current, err := s.finder.lookUp(ctx, prefixSpan(prefix)); err == nil {
+		s.deps.Client.Learn(current...)
+	}
 	pieces := map[ids.NodeID]*spanPieces{}
 	whole := &pontoonpb.KeyChild{Key: prefix}
 	complete := s.divide(ctx, pieces, whole)
@@ -194,7 +198,8 @@ func (s *Service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces,
 		}
 		node := ids.NodeID(0)
 		for _, r := range d.Replicas {
-			if r.Node == s.deps.Node || node == 0 && s.deps.Client.Alive(r.Node) {
+			hasKeys := !r.Learner && s.deps.Client.Alive(r.Node)
+			if hasKeys && (node == 0 || r.Node == s.deps.Node) {
 				node = r.Node
 			}
 		}
