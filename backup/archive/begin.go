@@ -23,6 +23,25 @@ type position struct {
 // lookBack limits how many manifests are searched for one that identifies the cluster that made the backups.
 const lookBack = 64
 
+// newestManifests returns the newest readable manifest, and the newest that has a history ID. Either may be nil.
+func (a *Archive) newestManifests(ctx context.Context, refs []Ref) (newest, signed *Manifest, _ error) {
+	for i := len(refs) - 1; i >= max(len(refs)-lookBack, 0); i-- {
+		m, err := a.Manifest(ctx, refs[i])
+		if isDamaged(err) {
+			continue
+		} else if err != nil {
+			return nil, nil, err
+		}
+		if newest == nil {
+			newest = m
+		}
+		if !m.legacy() {
+			return newest, m, nil
+		}
+	}
+	return newest, nil, nil
+}
+
 // locate checks that the cluster may write to the archive, and decides whether the backup is full.
 func (a *Archive) locate(ctx context.Context, o *Options) (p *position, err error) {
 	p = &position{}
@@ -32,20 +51,9 @@ func (a *Archive) locate(ctx context.Context, o *Options) (p *position, err erro
 	if p.evidence, err = readEvidence(ctx, o); err != nil {
 		return nil, err
 	}
-	var newest, signed *Manifest // the newest readable manifest, and the newest that has a history ID
-	for i := len(p.refs) - 1; i >= max(len(p.refs)-lookBack, 0) && signed == nil; i-- {
-		m, err := a.Manifest(ctx, p.refs[i])
-		if isDamaged(err) {
-			continue
-		} else if err != nil {
-			return nil, err
-		}
-		if newest == nil {
-			newest = m
-		}
-		if !m.legacy() {
-			signed = m
-		}
+	newest, signed, err := a.newestManifests(ctx, p.refs)
+	if err != nil {
+		return nil, err
 	}
 	cluster := ClusterName(o.ClusterID)
 	before := &p.evidence.predecessor

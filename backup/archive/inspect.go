@@ -21,18 +21,22 @@ func (a *Archive) CheckOwner(ctx context.Context, clusterID uint64, disks []uint
 	if err != nil || len(refs) == 0 {
 		return err
 	}
-	m, err := a.Manifest(ctx, refs[len(refs)-1])
-	if err != nil {
+	newest, signed, err := a.newestManifests(ctx, refs)
+	switch {
+	case err != nil:
 		return err
+	case newest == nil:
+		return errors.New("none of the newest backups has a readable manifest")
+	case newest.Cluster != cluster:
+		return &NotOursError{Owner: newest.Cluster, Cluster: cluster}
 	}
 	e, err := newEvidence(disks, settings)
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
-	}
-	if m.Cluster != cluster || e.foreign(m) {
-		return &NotOursError{Owner: m.Cluster, Cluster: cluster}
-	}
-	if m.legacy() {
+	case signed != nil && e.foreign(signed):
+		return &NotOursError{Owner: signed.Cluster, Cluster: cluster}
+	case newest.legacy():
 		return errors.New("an earlier release wrote the newest backup, which may be that of another cluster with the same ID")
 	}
 	return nil

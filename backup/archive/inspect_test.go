@@ -69,6 +69,9 @@ func TestCheckOwner(t *testing.T) {
 		if err := a.CheckOwner(t.Context(), id+1, ownDisks, nil); !errors.As(err, new(*NotOursError)) {
 			t.Errorf("another cluster: %v", err)
 		}
+		if err := a.CheckOwner(t.Context(), id+1, nil, nil); !errors.As(err, new(*NotOursError)) {
+			t.Errorf("another cluster, before its nodes have registered: %v", err)
+		}
 		if err := a.CheckOwner(t.Context(), id, ownDisks, nil); err != nil {
 			t.Errorf("the owner after a rollback, without the record: %v", err)
 		}
@@ -76,5 +79,24 @@ func TestCheckOwner(t *testing.T) {
 			t.Errorf("a restored cluster with the same ID: %v", err)
 		}
 		remove(t, a, ownerName)
+	}
+}
+
+// TestCheckOwnerWithCorruptManifest checks that the prediction skips a corrupt manifest, as the next backup will.
+func TestCheckOwnerWithCorruptManifest(t *testing.T) {
+	c, a := inMemory()
+	c.write(1)
+	save(t, a, c.options())
+	c.write(1)
+	newest := save(t, a, c.options())
+	if err := a.putJSON(t.Context(), newest.ref().name(manifestsDir), owner{}); err != nil {
+		t.Fatal(err)
+	}
+	id := c.options().ClusterID
+	if err := a.CheckOwner(t.Context(), id, []uint64{c.disk}, nil); err != nil {
+		t.Errorf("the owner: %v", err)
+	}
+	if err := a.CheckOwner(t.Context(), id, []uint64{c.disk + 1}, nil); !errors.As(err, new(*NotOursError)) {
+		t.Errorf("a restored cluster with the same ID: %v", err)
 	}
 }
