@@ -75,18 +75,27 @@ func (o *Outcome) PrintEffects(w io.Writer) {
 	}
 }
 
-// Change runs a command that may prompt, and writes its result. If that is for a program, the preview and the prompt go to
-// standard error.
-func (o *ChangeOptions) Change(cmd *cobra.Command, run func(context.Context, *Conn) (Answer, error)) error {
+// ResultWriter returns the writer for a command's result. If the result is for a program, it redirects the command's other
+// output, such as the preview and the prompt, to standard error.
+func (o *ChangeOptions) ResultWriter(cmd *cobra.Command) (io.Writer, error) {
 	if err := o.FromEnv(ReadEnviron(os.Environ())); err != nil { // it may choose the format
-		return err
+		return nil, err
 	}
 	if err := o.CheckOutput(); err != nil {
-		return err
+		return nil, err
 	}
 	out := cmd.OutOrStdout()
 	if !o.IsTable() {
 		cmd.SetOut(cmd.ErrOrStderr())
+	}
+	return out, nil
+}
+
+// Change runs a command that may prompt, and writes its result.
+func (o *ChangeOptions) Change(cmd *cobra.Command, run func(context.Context, *Conn) (Answer, error)) error {
+	out, err := o.ResultWriter(cmd)
+	if err != nil {
+		return err
 	}
 	return o.WithConn(cmd.Context(), func(ctx context.Context, a *Conn) error {
 		result, err := run(ctx, a)

@@ -79,19 +79,14 @@ func (w *write) parseFlags(args []string) error {
 }
 
 // execute runs the command.
-func (w *write) execute(plan planner) error {
-	w.stdout = w.cmd.OutOrStdout()
-	previewAside := func() { // standard output then has only the result, without the preview and the prompt
-		if !w.IsTable() {
-			w.cmd.SetOut(w.cmd.ErrOrStderr())
-		}
+func (w *write) execute(plan planner) (err error) {
+	if w.stdout, err = w.ResultWriter(w.cmd); err != nil {
+		return err
 	}
-	previewAside()
 	if err := w.checkConflictsFile(); err != nil {
 		return err
 	}
 	return w.WithConn(w.cmd.Context(), func(ctx context.Context, c *cli.Conn) error {
-		previewAside() // connecting has applied ETCDCTL_WRITE_OUT
 		err := w.run(ctx, c, plan)
 		return w.explainDenial(bulk.ExplainNoSpace(ctx, c, w.span(), err), "read and write")
 	})
