@@ -280,7 +280,8 @@ func (h *History) compare(s *State, record func(kind string, node uint64, ended 
 		if text := s.changeOf(n, was, known, is); text != "" {
 			record(EventNode, uint64(n.ID), false, text)
 		}
-		if known && !was.expected && is.state != balancer.Gone && was.labels != is.labels {
+		hadStarted := known && !was.expected // a node reports its labels when it starts
+		if hadStarted && is.state != balancer.Gone && was.labels != is.labels {
 			record(EventNode, uint64(n.ID), false,
 				fmt.Sprintf("the labels of %s changed from %s to %s", s.name(n.ID), was.labels, is.labels))
 		}
