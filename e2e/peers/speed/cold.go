@@ -263,7 +263,7 @@ func coldKey(i int) string { return fmt.Sprintf("c/%013d", i) }
 // peakMemory returns the highest resident memory that one of the nodes has had, in MiB.
 func (b *bench) peakMemory(nodes []*proc.Node) (peak float64) {
 	for _, n := range nodes {
-		peak = max(peak, must(procField(n, "status", "VmHWM"))/1024)
+		peak = max(peak, highWaterMiB(n.PID()))
 	}
 	return peak
 }
