@@ -95,6 +95,7 @@ func TestFormsOfOneFile(t *testing.T) {
 		"byte-order marks": "\ufeff" + first + "\n\ufeff" + second,
 		"UTF-16LE":         utf16(unicode.LittleEndian),
 		"UTF-16BE":         utf16(unicode.BigEndian),
+		"capitals":         `{"Key":"b","VALUE":"é😀"}` + "\n" + second,
 		"other encoder":    `{ "value": "\u00e9\ud83d\ude00", "key": "b", "version": "2", "lease": null, "keyBase64": null }` + "\n" + second,
 	} {
 		if got, err := load(strings.NewReader(file)); err != nil || !maps.Equal(got, map[string]string{"a": "", "b": "é😀"}) {
@@ -112,6 +113,8 @@ func TestInvalidLines(t *testing.T) {
 		`{"key":"k","value":"secret"},`:                   "text after",
 		`{"key":"k","value":"secret","ttl":5}`:            `unknown field "ttl"`,
 		`{"key":"aw==","value":"secret","flags":0}`:       "keyBase64 and valueBase64",
+		`{"key":"aw==","value":"","mod_revision":2}`:      "keyBase64 and valueBase64",
+		`{"key":"k","value":"secret","Value":"2"}`:        "twice",
 		"\x1f\x8b\x08secret":                              "unpack",
 		`{"value":"secret"}`:                              "missing key",
 		`{"key":"","value":"secret"}`:                     "key is empty",
@@ -158,5 +161,15 @@ func TestEndlessLine(t *testing.T) {
 	_, err := load(bytes.NewReader(bytes.Repeat([]byte("x"), lineBytesMax+1)))
 	if !strings.HasPrefix(fmt.Sprint(err), "line 1: longer than 80 MiB") {
 		t.Error(err)
+	}
+}
+
+func BenchmarkParseLine(b *testing.B) {
+	line := fmt.Appendf(nil, `{"key":"/store/keys/0123456789abcdef","value":"{\"id\":1,\"data\":\"%0180d\"}","modRevision":9}`, 0)
+	b.ReportAllocs()
+	for b.Loop() {
+		if _, err := parseLine(line); err != nil {
+			b.Fatal(err)
+		}
 	}
 }

@@ -4,11 +4,12 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/base64"
-	"encoding/json"
+	jsonv1 "encoding/json"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -74,19 +75,24 @@ func splitLines() bufio.SplitFunc {
 
 const expectedFormat = `expected one object such as {"key":"/a","value":"1"} on each line, as from pontoon keys dump or jq -c`
 
-// inputLine is a line as it is read.
+// inputLine is a line as it is read. A null counts as an absent field.
 type inputLine struct {
-	Key         field `json:"key"`
-	KeyBase64   field `json:"keyBase64"`
-	Value       field `json:"value"`
-	ValueBase64 field `json:"valueBase64"`
-	Lease       field `json:"lease"`
+	Key         *string `json:"key"`
+	KeyBase64   *string `json:"keyBase64"`
+	Value       *string `json:"value"`
+	ValueBase64 *string `json:"valueBase64"`
+	Lease       string  `json:"lease"`
 
 	// The cluster assigns new ones.
-	CreateRevision json.RawMessage `json:"createRevision"`
-	ModRevision    json.RawMessage `json:"modRevision"`
-	Version        json.RawMessage `json:"version"`
+	CreateRevision jsontext.Value `json:"createRevision"`
+	ModRevision    jsontext.Value `json:"modRevision"`
+	Version        jsontext.Value `json:"version"`
 }
+
+// lineOptions ignore the case of names, but not underscores. etcdctl's mod_revision must stay unknown, because it shows
+// that the keys and values are in base64.
+var lineOptions = json.JoinOptions(
+	json.RejectUnknownMembers(true), json.MatchCaseInsensitiveNames(true), jsonv1.MatchCaseSensitiveDelimiter(true))
 
 // compressedStarts are the first bytes of files from gzip, zstd, xz, bzip2 and zip.
 var compressedStarts = []string{"\x1f\x8b", "\x28\xb5\x2f\xfd", "\xfd7zXZ", "BZh", "PK\x03\x04"}
@@ -103,131 +109,89 @@ func parseLine(text []byte) (entry *mvccpb.KeyValue, err error) {
 		return entry, errors.New("invalid UTF-8: save the file as UTF-8, and put binary data into keyBase64 or valueBase64")
 	}
 	var line inputLine
-	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&line); err != nil {
+	if err := json.Unmarshal(text, &line, lineOptions); err != nil {
 		return entry, explainJSON(err)
 	}
-	if decoder.InputOffset() != int64(len(text)) {
-		return entry, errors.New("text after the object: " + expectedFormat)
-	}
-	if entry.Key, err = eitherForm("key", &line.Key, &line.KeyBase64); err != nil {
+	if entry.Key, err = eitherForm("key", line.Key, line.KeyBase64); err != nil {
 		return entry, err
 	}
 	if len(entry.Key) == 0 {
 		return entry, errors.New("the key is empty")
 	}
-	if entry.Value, err = eitherForm("value", &line.Value, &line.ValueBase64); err != nil {
+	if entry.Value, err = eitherForm("value", line.Value, line.ValueBase64); err != nil {
 		return entry, err
 	}
 	entry.ModRevision, _ = strconv.ParseInt(strings.Trim(string(line.ModRevision), `"`), 10, 64) // only --if-unchanged needs it
-	entry.Lease, err = parseLease(&line.Lease)
+	entry.Lease, err = parseLease(line.Lease)
 	return entry, err
 }
 
-// explainJSON rewords an error of encoding/json, whose own messages quote the input and name Go types.
+// explainJSON rewords an error of the parser, whose own messages quote the input and name Go types.
 func explainJSON(err error) error {
-	if name, ok := strings.CutPrefix(err.Error(), "json: unknown field "); ok {
-		if slices.Contains([]string{`"header"`, `"create_revision"`, `"mod_revision"`, `"flags"`}, name) {
-			return fmt.Errorf("unknown field %s: exports of etcdctl and Consul are in base64, so convert them to the "+
-				"fields keyBase64 and valueBase64, as the manual's page on bulk data shows", name)
-		}
-		return fmt.Errorf("unknown field %s: expected key or keyBase64, value or valueBase64, lease, createRevision, "+
-			"modRevision or version", term.Shortened(name, 60))
+	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
+		return explainSyntax(syntax)
 	}
-	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
-		return fmt.Errorf("invalid JSON at byte %d: %s", syntax.Offset, expectedFormat)
+	mismatch, ok := errors.AsType[*json.SemanticError](err)
+	if !ok || mismatch.JSONPointer == "" {
+		return errors.New("not a JSON object: " + expectedFormat)
 	}
-	if errors.Is(err, io.ErrUnexpectedEOF) {
+	name := fieldAt(mismatch.JSONPointer)
+	switch {
+	case !errors.Is(err, json.ErrUnknownName):
+		return fmt.Errorf("invalid %s: expected a string", name)
+	case slices.Contains([]string{"header", "create_revision", "mod_revision", "flags"}, name):
+		return fmt.Errorf("unknown field %q: exports of etcdctl and Consul are in base64, so convert them to the "+
+			"fields keyBase64 and valueBase64, as the manual's page on bulk data shows", name)
+	}
+	return fmt.Errorf("unknown field %q: expected key or keyBase64, value or valueBase64, lease, createRevision, "+
+		"modRevision or version", name)
+}
+
+func explainSyntax(err *jsontext.SyntacticError) error {
+	cause := fmt.Sprint(err.Err) // only the text distinguishes some errors
+	switch {
+	case errors.Is(err, io.ErrUnexpectedEOF):
 		return errors.New("incomplete JSON: " + expectedFormat)
+	case errors.Is(err, jsontext.ErrDuplicateName):
+		return fmt.Errorf("the field %q occurs twice: remove one", fieldAt(err.JSONPointer))
+	case strings.HasPrefix(cause, "invalid surrogate pair"):
+		return fmt.Errorf(`half of a surrogate pair, such as \ud800, at byte %d: use base64 for binary data`, err.ByteOffset+1)
+	case strings.HasSuffix(cause, "after top-level value"):
+		return errors.New("text after the object: " + expectedFormat)
 	}
-	return errors.New("not a JSON object: " + expectedFormat)
+	return fmt.Errorf("invalid JSON at byte %d: %s", err.ByteOffset+1, expectedFormat)
+}
+
+// fieldAt returns the name of a field for a message.
+func fieldAt(p jsontext.Pointer) string {
+	const widthMax = 60
+	return term.Shortened(p.LastToken(), widthMax)
 }
 
 // eitherForm returns a key or a value, which must be in exactly one of its two fields.
-func eitherForm(name string, plain, encoded *field) ([]byte, error) {
-	text, hasText, err := plain.decode(name)
-	if err != nil {
-		return nil, err
-	}
-	base64Text, hasBase64, err := encoded.decode(name + "Base64")
+func eitherForm(name string, plain, encoded *string) ([]byte, error) {
 	switch {
-	case err != nil:
-		return nil, err
-	case hasText && hasBase64:
+	case plain != nil && encoded != nil:
 		return nil, fmt.Errorf("both %[1]s and %[1]sBase64 are set: remove one", name)
-	case hasText:
-		return text, nil
-	case !hasBase64:
+	case plain != nil:
+		return []byte(*plain), nil
+	case encoded == nil:
 		return nil, fmt.Errorf("missing %[1]s: expected the field %[1]s or %[1]sBase64", name)
 	}
-	data, err := base64.StdEncoding.AppendDecode(nil, base64Text)
+	data, err := base64.StdEncoding.DecodeString(*encoded)
 	if err != nil {
 		return nil, fmt.Errorf("invalid %sBase64: expected standard base64 with padding", name)
 	}
 	return data, nil
 }
 
-func parseLease(lease *field) (int64, error) {
-	text, _, err := lease.decode("lease")
-	if err != nil || len(text) == 0 {
-		return 0, err
+func parseLease(text string) (int64, error) {
+	if text == "" {
+		return 0, nil
 	}
-	id, err := strconv.ParseInt(string(text), 16, 64)
+	id, err := strconv.ParseInt(text, 16, 64)
 	if err != nil {
 		return 0, errors.New("invalid lease: expected an ID in hexadecimal")
 	}
 	return id, nil
-}
-
-// field is a string in a line. With a plain Go string, encoding/json would silently keep the last of two fields, and
-// replace a lone surrogate.
-type field struct {
-	raw         []byte
-	occurrences int
-}
-
-// UnmarshalJSON implements json.Unmarshaler.
-func (f *field) UnmarshalJSON(raw []byte) error {
-	f.raw = bytes.Clone(raw)
-	f.occurrences++
-	return nil
-}
-
-// decode returns the string. A null counts as absent.
-func (f *field) decode(name string) (text []byte, present bool, _ error) {
-	switch {
-	case f.occurrences > 1:
-		return nil, false, fmt.Errorf("the field %s occurs twice: remove one", name)
-	case f.occurrences == 0, string(f.raw) == "null":
-		return nil, false, nil
-	case f.raw[0] != '"':
-		return nil, false, fmt.Errorf("invalid %s: expected a string", name)
-	case bytes.IndexByte(f.raw, '\\') < 0:
-		return f.raw[1 : len(f.raw)-1], true, nil
-	}
-	var unescaped string
-	if err := json.Unmarshal(f.raw, &unescaped); err != nil {
-		return nil, false, explainJSON(err)
-	}
-	if strings.Contains(unescaped, "\ufffd") && hasLoneSurrogate(f.raw) {
-		return nil, false, fmt.Errorf(`invalid %s: it has half of a surrogate pair, such as \ud800; use base64 for binary data`, name)
-	}
-	return []byte(unescaped), true, nil
-}
-
-// escapes matches each escape of a JSON string: a surrogate pair, a lone surrogate, which it captures, or any other.
-var escapes = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..|(\\ud[89a-f]..)|\\.`)
-
-func hasLoneSurrogate(raw []byte) bool {
-	for {
-		match := escapes.FindSubmatchIndex(raw)
-		if match == nil {
-			return false
-		}
-		if captured := match[2] >= 0; captured {
-			return true
-		}
-		raw = raw[match[1]:]
-	}
 }
