@@ -105,9 +105,6 @@ func (r *capacityRun) showStep(name string, seconds float64) {
 	r.show(r.name(name), "s", seconds)
 	var peak float64
 	for _, n := range r.Nodes {
-		if n.RSS() == 0 { // it has been replaced
-			continue
-		}
 		peak = max(peak, highWaterMiB(n.PID()))
 		check(os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", n.PID()), []byte("5"), 0o600)) // resets the peak
 	}
@@ -167,7 +164,8 @@ func (r *capacityRun) replaceNode() {
 	})
 	check(must(r.Join()).WaitReady(r.ctx))
 	check(r.clients[last].Close())
-	r.clients[last] = r.dial(len(r.Nodes) - 1)
+	r.Nodes = slices.Delete(r.Nodes, last, last+1) // the later steps measure every node
+	r.clients[last] = r.dial(last)
 	for end := time.Now().Add(capacityPatience); !r.isReplicatedWithout(lostID); time.Sleep(time.Second) {
 		if time.Now().After(end) {
 			abort(fmt.Errorf("the ranges are not repaired after %v", capacityPatience))

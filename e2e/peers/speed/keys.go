@@ -240,8 +240,12 @@ func (r *keysRun) writeKeys(n int, key func(i int) string) (path string) {
 	f := must(os.Create(path))
 	buffered := bufio.NewWriter(f)
 	lines := json.NewEncoder(buffered)
+	type line struct {
+		Key   string `json:"key"`
+		Value string `json:"value"`
+	}
 	for i := range n {
-		check(lines.Encode(map[string]string{"key": key(i), "value": textValue(i, r.o.value)}))
+		check(lines.Encode(line{key(i), textValue(i, r.o.value)}))
 	}
 	check(buffered.Flush())
 	check(f.Close())
