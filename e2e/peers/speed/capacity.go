@@ -69,7 +69,7 @@ func measureCapacity(sheet *sheet, keys int) []capacityStep {
 	r.loadKeys()
 	r.settle("after the load")
 	var undisturbed latencies
-	r.callers.during(&undisturbed, func() { time.Sleep(10 * time.Second) })
+	r.callers.during(stepCallers, &undisturbed, func() { time.Sleep(10 * time.Second) })
 	r.callers.show("without an operation", &undisturbed)
 	r.step("restart", r.restartNode)
 	r.step("replacement of a node", r.replaceNode)
@@ -95,7 +95,7 @@ func (r *capacityRun) name(figure string) string { return fmt.Sprintf("%d keys, 
 // step reports the duration of an operation, with the latency of clients and the memory of the nodes meanwhile.
 func (r *capacityRun) step(name string, operate func()) {
 	var observed latencies
-	seconds := timed(func() { r.callers.during(&observed, operate) }) / 1000
+	seconds := timed(func() { r.callers.during(stepCallers, &observed, operate) }) / 1000
 	r.showStep(name, seconds)
 	r.callers.show(name, &observed)
 }
@@ -133,7 +133,7 @@ func (r *capacityRun) loadKeys() {
 		first, end := part*r.keys/capacityParts, (part+1)*r.keys/capacityParts
 		keys := keySet{root: capacityRoot, size: end - first}
 		file := loader.writeKeys(keys.size, func(i int) string { return r.key(first + i) })
-		r.callers.during(&observed, func() {
+		r.callers.during(loadCallers, &observed, func() {
 			elapsed += loader.runCommand(keys, "load", "Created", file, "--yes").elapsed
 		})
 		check(os.Remove(file))

@@ -24,9 +24,12 @@ type latencies struct {
 	failures   int
 }
 
-// during sends up to 200 gets and 200 puts per second until operate returns.
-func (c *capacityClients) during(observed *latencies, operate func()) {
-	const callers, pause = 8, 40 * time.Millisecond
+// The load saturates the CPUs, which it shares with the callers. It also lasts long enough for one caller's samples.
+const stepCallers, loadCallers = 8, 1
+
+// during has each caller send up to 25 gets and 25 puts per second until operate returns.
+func (c *capacityClients) during(callers int, observed *latencies, operate func()) {
+	const pause = 40 * time.Millisecond
 	var wg sync.WaitGroup
 	var stopped atomic.Bool
 	for caller := range callers {

@@ -140,7 +140,7 @@ var modeDefaults = map[string]string{
 	"gigabytes":  "size=1000000 value=3000",
 	"prevkv":     "nodes=6 replicas=3 size=50000 value=1000",
 	"keys":       "nodes=6 replicas=3 ranges=24 size=1000000 value=200 only=commands",
-	"capacity":   "nodes=4 replicas=3 size=10000000 value=100 wait=30m",
+	"capacity":   "nodes=4 replicas=3 size=10000000 value=100 wait=3m",
 	"overload":   "nodes=6 replicas=3",
 	"tenants":    "nodes=6 replicas=3 tenants=200",
 	"floods":     "nodes=6 replicas=3 size=500000 quota=20",
