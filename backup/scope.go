@@ -25,7 +25,7 @@ func (s Scope) whole() bool { return s.Prefix == "" }
 
 // Span returns the keys in the scope.
 func (s Scope) Span() ids.Span {
-	span := ids.PrefixSpan(ids.UserKey([]byte(s.Prefix)))
+	span := ids.UserPrefixSpan([]byte(s.Prefix))
 	if s.Namespace && !s.whole() {
 		span.Start = ids.Next(span.Start) // the prefix itself would become the empty key, which etcd does not allow
 	}

@@ -32,8 +32,6 @@ func newJob(now time.Time, kind string, span ids.Span) *pontoonpb.JobRecord {
 	return &pontoonpb.JobRecord{Kind: kind, Start: span.Start, End: span.End, CreatedUnix: now.Unix()}
 }
 
-func prefixSpan(prefix []byte) ids.Span { return ids.PrefixSpan(ids.UserKey(prefix)) }
-
 // checkJob asks placement whether a job can be carried out.
 func (s *Service) checkJob(ctx context.Context, j *pontoonpb.JobRecord) (*pontoonpb.PlanReply, error) {
 	return s.Plan(ctx, &pontoonpb.PlanQuery{SupposeJob: j})
@@ -132,7 +130,7 @@ func (s *Service) keepSplit(ctx context.Context, r *pontoonpb.RangeSplitRequest)
 	if r.Lease != 0 {
 		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: keep_seconds needs a key prefix, not a lease ID")
 	}
-	pin := newJob(s.deps.Wall.Now(), jobKeepSplit, prefixSpan(r.Key))
+	pin := newJob(s.deps.Wall.Now(), jobKeepSplit, ids.UserPrefixSpan(r.Key))
 	duration := expire(pin, r.KeepSeconds)
 	_, err = s.start(ctx, pin, r.Preview)
 	return []string{fmt.Sprintf("The ranges of the prefix %q stay split for %s.", r.Key, duration)}, err
@@ -144,7 +142,7 @@ func (s *Service) scatter(ctx context.Context, r *pontoonpb.RangeMoveRequest) (r
 		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: expected a prefix to scatter or a replica to move, not both")
 	}
 	resp = &pontoonpb.RangeChangeResponse{}
-	if resp.Job, err = s.start(ctx, newJob(s.deps.Wall.Now(), jobScatter, prefixSpan(r.ScatterPrefix)), r.Preview); err != nil {
+	if resp.Job, err = s.start(ctx, newJob(s.deps.Wall.Now(), jobScatter, ids.UserPrefixSpan(r.ScatterPrefix)), r.Preview); err != nil {
 		return nil, err
 	}
 	if r.Preview {

@@ -142,7 +142,7 @@ func (s *Service) measure(ctx context.Context, prefix []byte, resp *pontoonpb.Ke
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	// A listing skips most ranges, so their cached routes may be stale. If the lookup fails, those may still be right.
-	if current, err := s.finder.lookUp(ctx, prefixSpan(prefix)); err == nil {
+	if current, err := s.finder.lookUp(ctx, ids.UserPrefixSpan(prefix)); err == nil {
 		s.deps.Client.Learn(current...)
 	}
 	pieces := map[ids.NodeID]*spanPieces{}
@@ -190,7 +190,7 @@ const piecesMax = 10_000
 // divide cuts a directory at the bounds of ranges, and gives each piece to a node that has it: to this one, if possible.
 // It reports whether it has found a node for all keys.
 func (s *Service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces, directory *pontoonpb.KeyChild) bool {
-	span, complete := prefixSpan(directory.Key), true
+	span, complete := ids.UserPrefixSpan(directory.Key), true
 	for n := 0; n < piecesMax && !span.Empty(); n++ {
 		d, err := s.deps.Client.RangeOf(ctx, span.Start)
 		if err != nil {

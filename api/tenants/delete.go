@@ -262,7 +262,7 @@ func (s *Service) purge(ctx context.Context, c *auth.Copy, resp *pontoonpb.Tenan
 	for from, end := prefix, tenancy.End(prefix); !bytes.Equal(from, end); {
 		page, err := s.deps.KV.Range(ctx, &pb.RangeRequest{Key: from, RangeEnd: end, Limit: keysPerStep, KeysOnly: true})
 		if err != nil {
-			return s.nameRanges(ctx, spanOf(prefix), err)
+			return s.nameRanges(ctx, ids.UserPrefixSpan(prefix), err)
 		}
 		to := end
 		if page.More {
@@ -270,7 +270,7 @@ func (s *Service) purge(ctx context.Context, c *auth.Copy, resp *pontoonpb.Tenan
 		}
 		deleted, err := s.deps.KV.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: from, RangeEnd: to})
 		if err != nil {
-			return s.nameRanges(ctx, spanOf(prefix), err)
+			return s.nameRanges(ctx, ids.UserPrefixSpan(prefix), err)
 		}
 		from, resp.Keys = to, resp.Keys+deleted.Deleted
 	}

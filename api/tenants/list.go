@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
@@ -206,5 +207,5 @@ func (s *Service) adoptions(ctx context.Context, c *auth.Copy) (map[*pontoonpb.A
 			out[t] = append(out[t], adoption{r, kv.ModRevision})
 		}
 	}
-	return out, s.nameRanges(ctx, spanOf(prefix), err)
+	return out, s.nameRanges(ctx, ids.UserPrefixSpan(prefix), err)
 }

@@ -27,8 +27,6 @@ const (
 	tenantsNamedMax = 20
 )
 
-func spanOf(prefix []byte) ids.Span { return ids.PrefixSpan(ids.UserKey(prefix)) }
-
 // nameRanges adds the ranges of a span that do not respond to the error of a request that has timed out.
 func (s *Service) nameRanges(ctx context.Context, span ids.Span, err error) error {
 	if status.Code(err) != codes.Unavailable || ctx.Err() != nil {
@@ -99,7 +97,7 @@ func (o outage) within(span ids.Span) (ranges []uint64) {
 func (s *Service) addOutage(ctx context.Context, resp *pontoonpb.TenantListResponse) error {
 	down, err := s.outage(ctx)
 	for _, row := range resp.Tenants {
-		row.UnavailableRanges, row.RangesUnknown = down.within(spanOf(row.Tenant.Prefix)), err != nil
+		row.UnavailableRanges, row.RangesUnknown = down.within(ids.UserPrefixSpan(row.Tenant.Prefix)), err != nil
 	}
 	if ranges := down.within(ids.LeaseSpan); len(ranges) > 0 {
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("lease range %d is unavailable, and may have leases of any tenant", ranges[0]))
@@ -126,7 +124,7 @@ func (s *Service) NameUnavailable(ctx context.Context, c *auth.Copy, problems []
 		})
 		var names []string
 		for _, t := range tenants {
-			if len(own.within(spanOf(t.Prefix))) > 0 {
+			if len(own.within(ids.UserPrefixSpan(t.Prefix))) > 0 {
 				names = append(names, tenancy.Label(t))
 			}
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -117,7 +118,7 @@ func (s *Service) returningStart(ctx context.Context, c *auth.Copy, prefix []byt
 
 func (s *Service) countKeys(ctx context.Context, prefix []byte, revision int64) (int64, error) {
 	resp, err := s.deps.KV.Range(ctx, &pb.RangeRequest{Key: prefix, RangeEnd: tenancy.End(prefix), Revision: revision, CountOnly: true})
-	return resp.GetCount(), s.nameRanges(ctx, spanOf(prefix), err)
+	return resp.GetCount(), s.nameRanges(ctx, ids.UserPrefixSpan(prefix), err)
 }
 
 // usersOf returns the members of a tenant that exist.

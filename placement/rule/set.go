@@ -31,7 +31,7 @@ func NewSet(rules ...*Rule) *Set {
 	for _, prefix := range slices.Sorted(maps.Keys(byPrefix)) {
 		s.rules = append(s.rules, byPrefix[prefix])
 		if prefix != "" {
-			span := ids.PrefixSpan(ids.UserKey([]byte(prefix)))
+			span := ids.UserPrefixSpan([]byte(prefix))
 			s.bounds = append(s.bounds, span.Start, span.End)
 		}
 	}

@@ -14,7 +14,7 @@ func userKey(prefix string, n uint64) []byte {
 }
 
 // prefixSpan returns the keys with a prefix.
-func prefixSpan(prefix string) ids.Span { return ids.PrefixSpan(ids.UserKey([]byte(prefix))) }
+func prefixSpan(prefix string) ids.Span { return ids.UserPrefixSpan([]byte(prefix)) }
 
 // shareBits is the precision of a position within a span.
 const shareBits = 32

@@ -50,6 +50,9 @@ func UserSpan(key, rangeEnd []byte) Span {
 	return Span{Start: start, End: UserKey(rangeEnd)}
 }
 
+// UserPrefixSpan returns the span of the user keys that begin with prefix.
+func UserPrefixSpan(prefix []byte) Span { return PrefixSpan(UserKey(prefix)) }
+
 // PrefixSpan returns the span of the keys that begin with an addressed key. Its start aliases prefix.
 func PrefixSpan(prefix []byte) Span {
 	n := len(prefix)

@@ -20,7 +20,7 @@ func TestHull(t *testing.T) {
 
 func TestPrefixSpan(t *testing.T) {
 	for prefix, end := range map[string]string{"a/": "a0", "a\xff\xff": "b", "\xffa": "\xffb", "\xff": "\x00", "": "\x00"} {
-		got, want := PrefixSpan(UserKey([]byte(prefix))), UserSpan([]byte(prefix), []byte(end))
+		got, want := UserPrefixSpan([]byte(prefix)), UserSpan([]byte(prefix), []byte(end))
 		if !reflect.DeepEqual(got, want) {
 			t.Errorf("the span of %q is %v, want %v", prefix, got, want)
 		}

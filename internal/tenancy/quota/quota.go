@@ -155,4 +155,4 @@ func Count(settings map[string][]byte) (n int) {
 func (q *Quota) Measured() bool { return q.User == "" }
 
 // Span returns the addressed keys that begin with the quota's prefix.
-func (q *Quota) Span() ids.Span { return ids.PrefixSpan(ids.UserKey([]byte(q.Prefix))) }
+func (q *Quota) Span() ids.Span { return ids.UserPrefixSpan([]byte(q.Prefix)) }
