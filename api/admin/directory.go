@@ -46,14 +46,21 @@ func (f *rangeFinder) lookUpID(ctx context.Context, id ids.RangeID) ([]*ids.Desc
 	}
 }
 
+// refresh updates this node's cached routes to a span from the directory.
+func (f *rangeFinder) refresh(ctx context.Context, span ids.Span) error {
+	ds, err := f.lookUp(ctx, span)
+	if err == nil {
+		f.cache.Learn(ds...)
+	}
+	return err
+}
+
 // rangeAt returns the range that holds an addressed key. It uses the newest descriptor that the directory or
 // this node has.
 func (f *rangeFinder) rangeAt(ctx context.Context, key []byte) (*ids.Descriptor, error) {
-	ds, err := f.lookUp(ctx, ids.Span{Start: key, End: ids.Next(key)})
-	if err != nil {
+	if err := f.refresh(ctx, ids.Span{Start: key, End: ids.Next(key)}); err != nil {
 		return nil, err
 	}
-	f.cache.Learn(ds...)
 	return f.cache.RangeOf(ctx, key)
 }
 

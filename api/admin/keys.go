@@ -139,12 +139,14 @@ func (l *level) directoryOf(key []byte) []byte {
 
 // measure sets the sizes and key counts of directories, and of the whole prefix, as their nodes estimate them.
 func (s *Service) measure(ctx context.Context, prefix []byte, resp *pontoonpb.KeysResponse) {
+	// A listing skips most ranges, so their cached routes may be stale. They may also be right, so a lookup that fails
+	// must leave time to try them.
+	lookup, cancelLookup := context.WithTimeout(ctx, nodeTimeout)
+	_ = s.finder.refresh(lookup, ids.UserPrefixSpan(prefix))
+	cancelLookup()
+
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	// A listing skips most ranges, so their cached routes may be stale. If the lookup fails, those may still be right.
-	if current, err := s.finder.lookUp(ctx, ids.UserPrefixSpan(prefix)); err == nil {
-		s.deps.Client.Learn(current...)
-	}
 	pieces := map[ids.NodeID]*spanPieces{}
 	whole := &pontoonpb.KeyChild{Key: prefix}
 	complete := s.divide(ctx, pieces, whole)
