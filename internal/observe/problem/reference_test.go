@@ -15,6 +15,8 @@ func TestProblemsReference(t *testing.T) {
 	page.Printf("Each finding of [`pontoon cluster status`](../operate/cluster-health.md) has a kind that is stable across releases. " +
 		"Status chooses the remedy that fits, and fills in the words in capitals. " +
 		"A user with the role `pontoon:operator` can follow each step, unless the remedy says that it requires the root role.")
+	// The links in the table are relative to docs/operate.
+	links := strings.NewReplacer("](../", "](../", "](", "](../operate/")
 	for _, section := range []struct {
 		title      string
 		severities []Severity
@@ -27,7 +29,7 @@ func TestProblemsReference(t *testing.T) {
 		page.Table("Kind", "Meaning", "Remedies")
 		for _, k := range table {
 			if k.Meaning != "" && slices.Contains(section.severities, k.Severity) {
-				page.Row(golden.Code(k.Name), strings.ReplaceAll(k.Meaning, "](", "](../operate/"), remediesOf(k.Name))
+				page.Row(golden.Code(k.Name), links.Replace(k.Meaning), remediesOf(k.Name))
 			}
 		}
 	}
