@@ -72,26 +72,26 @@ func (r *run) collect(ctx context.Context) error {
 	for i := range r.Pieces {
 		c.summaries.admit(&r.Pieces[i])
 	}
+	followers := map[ids.NodeID]bool{}
 	for _, gap := range gaps(r.Pieces) {
 		ds, err := r.o.Cluster.Locate(ctx, gap)
 		if err != nil {
 			return err
 		}
 		for _, d := range ds {
-			c.tasks = append(c.tasks, task{span: d.Span.Intersect(gap), desc: d, divisible: true})
+			writers := r.o.Nodes.Writers(d)
+			c.backlog.add(writers, task{span: d.Span.Intersect(gap), desc: d, divisible: true})
+			if len(writers) > 0 {
+				followers[writers[0]] = true
+				followers[writers[max(len(writers)-2, 0)]] = true
+			}
 		}
 	}
-	c.total = c.done + len(c.tasks)
+	c.total = c.done + c.backlog.waiting
 	c.tell()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	nodes := map[ids.NodeID]bool{}
-	for _, t := range c.tasks {
-		if w := r.o.Nodes.Writers(t.desc); len(w) > 0 {
-			nodes[w[0]], nodes[w[max(len(w)-2, 0)]] = true, true
-		}
-	}
-	c.workersMax = min(perNode*max(len(nodes), 1), writersMax)
+	c.workersMax = min(perNode*max(len(followers), 1), writersMax)
 	c.hire(ctx, cancel)
 	c.wg.Wait()
 	r.Pieces = disjoint(r.Pieces)
@@ -102,10 +102,10 @@ func (r *run) collect(ctx context.Context) error {
 func (c *collector) hire(ctx context.Context, fail context.CancelCauseFunc) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for range min(c.workersMax-c.workers, len(c.tasks)) {
+	for range min(c.workersMax-c.workers, c.backlog.waiting) {
 		c.workers++
 		c.wg.Go(func() {
-			for t, ok := c.take(); ok; t, ok = c.take() {
+			for t, from := c.take(nil); from != nil; t, from = c.take(from) {
 				if err := tasks.Protect(func() error { return c.write(ctx, t) }); err != nil {
 					fail(err)
 					return
@@ -157,7 +157,7 @@ type collector struct {
 	wg         sync.WaitGroup
 
 	mu      sync.Mutex // guards all below, and r.Pieces
-	tasks   []task
+	backlog backlog
 	workers int
 	total   int
 	busy    map[ids.NodeID]int // pieces that a node is writing
@@ -169,16 +169,18 @@ type collector struct {
 	summaries summaryBudget
 }
 
-// take returns the next task. If the queue is empty, the worker must exit.
-func (c *collector) take() (t task, ok bool) {
+// take ends a worker's task from the previous queue, if any, and returns its next one. If from is nil, the worker must exit.
+func (c *collector) take(previous *taskQueue) (t task, from *taskQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.tasks) == 0 {
-		c.workers--
-		return t, false
+	if previous != nil {
+		previous.running--
 	}
-	t, c.tasks = c.tasks[0], c.tasks[1:]
-	return t, true
+	t, from = c.backlog.take()
+	if from == nil {
+		c.workers--
+	}
+	return t, from
 }
 
 // pick returns the least busy of the nodes that have not failed yet, or 0. The last node is the last choice.
@@ -251,10 +253,13 @@ func (c *collector) divide(node ids.NodeID, t task, cuts [][]byte) error {
 		}
 		parts, start = append(parts, task{span: span, desc: t.desc}), end
 	}
+	writers := c.r.o.Nodes.Writers(t.desc)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.busy[node]--
-	c.tasks, c.total, c.last = append(c.tasks, parts...), c.total+len(cuts), time.Now()
+	c.backlog.add(writers, parts...)
+	c.total += len(cuts)
+	c.last = time.Now()
 	c.tellLocked()
 	return nil
 }

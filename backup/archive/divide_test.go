@@ -119,6 +119,69 @@ func TestLargeRangeRestoresInShares(t *testing.T) {
 	}
 }
 
+// disjointRanges is a cluster whose ranges have three nodes each, and share none. Every key is a piece, which takes a
+// second. A node writes perNode pieces at once.
+type disjointRanges struct {
+	*leasing
+	writing map[ids.NodeID]chan struct{}
+}
+
+func newDisjointRanges(ranges int) *disjointRanges {
+	c := &disjointRanges{leasing: newLargeRange().leasing, writing: map[ids.NodeID]chan struct{}{}}
+	for i := 1; i < ranges; i++ {
+		c.splitLocked(numbered(i * largeKeys / ranges))
+	}
+	for _, r := range c.parts {
+		for _, node := range c.Writers(r.desc) {
+			c.writing[node] = make(chan struct{}, perNode)
+		}
+	}
+	return c
+}
+
+// Writers implements Nodes.
+func (c *disjointRanges) Writers(d *ids.Descriptor) []ids.NodeID {
+	first := 3 * ids.NodeID(d.ID)
+	return []ids.NodeID{first, first + 1, first + 2}
+}
+
+// Write implements Nodes.
+func (c *disjointRanges) Write(ctx context.Context, n ids.NodeID, t *pontoonpb.BackupWrite) (*pontoonpb.BackupPiece, error) {
+	if t.DivideAbove > 0 {
+		inside := ids.Span{Start: ids.Next(t.Start), End: t.End}
+		var cuts [][]byte
+		for i := 1; i < largeKeys; i++ {
+			if inside.Contains(numbered(i)) {
+				cuts = append(cuts, numbered(i))
+			}
+		}
+		return &pontoonpb.BackupPiece{Cuts: cuts}, nil
+	}
+	c.writing[n] <- struct{}{}
+	defer func() { <-c.writing[n] }()
+	time.Sleep(time.Second)
+	return c.leasing.Write(ctx, n, t)
+}
+
+func TestLargeRangesAreWrittenConcurrently(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const ranges, followers = 4, 2
+		c := newDisjointRanges(ranges)
+		o := c.options()
+		o.Nodes = c
+		began := time.Now()
+		m, err := c.a.Run(t.Context(), o)
+		if err != nil || m.Changed() != largeKeys {
+			t.Fatalf("manifest %+v: %v", m, err)
+		}
+		const shortest = largeKeys * time.Second / (ranges * followers * perNode)
+		if took := time.Since(began); took > 2*shortest {
+			t.Errorf("the backup took %v, and would take %v if all followers were always busy", took, shortest)
+		}
+		c.wantRestores(t, c.a)
+	})
+}
+
 // badCutter responds to every request with the same cuts.
 type badCutter struct {
 	*cluster
