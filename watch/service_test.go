@@ -536,6 +536,8 @@ func TestSlowStream(t *testing.T) {
 			if r := <-s.resps; r.Header.Revision != int64(rev) {
 				t.Fatalf("put %d: got %s", i, short(r))
 			}
+			// If the slow stream's sender ran late, both of its watchers would catch up, and each may fill the queue once.
+			synctest.Wait()
 		}
 		if n := s.hub.streams.Buffered(); n > 11000 {
 			t.Errorf("%d bytes are buffered", n)
